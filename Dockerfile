@@ -11,6 +11,7 @@ COPY pyproject.toml README.md LICENSE evidence_pipeline.py ./
 COPY cli cli
 COPY contracts contracts
 COPY examples examples
+COPY operations operations
 COPY pipeline pipeline
 COPY readout readout
 COPY signals signals

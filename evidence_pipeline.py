@@ -12,7 +12,7 @@ from typing import Final
 
 __all__ = ["command"]
 
-_PACKAGES: Final = ("cli", "contracts", "pipeline", "readout", "signals", "sinks")
+_PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks")
 
 
 def command() -> None:

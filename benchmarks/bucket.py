@@ -27,7 +27,7 @@ from benchmarks.stream import EXAMPLE, SHAPES, Stream
 from benchmarks.testbed import start_testbed
 from cli.process import leaving
 from pipeline.scheduler import BESIDE
-from sinks.commit import recover
+from sinks.committing.commit import recover
 from sinks.storage import bucket, open_storage
 from tests.pipeline.lab import new_partition
 

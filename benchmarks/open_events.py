@@ -11,7 +11,7 @@ from benchmarks.stream import EXAMPLE, unit_name
 from contracts.columns import EVENT, TIMESTAMP
 from contracts.durations import HOUR
 from contracts.flags import read_contracts
-from sinks.segments import hashed
+from sinks.formats.segments import hashed
 
 [CONTRACT] = read_contracts(EXAMPLE)
 START: Final = 1_780_833_600_000_000  # µs, while the experiment runs

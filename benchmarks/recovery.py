@@ -19,7 +19,7 @@ from typing import Final
 from benchmarks.soak import manifests
 from benchmarks.stream import SHAPES, Stream
 from benchmarks.testbed import Run, child_of, start_testbed
-from cli.demo.traffic import Message
+from operations.demo.traffic import Message
 from tests.waiting import until
 
 UNITS: Final = (100_000, 1_000_000)

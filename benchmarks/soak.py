@@ -25,10 +25,10 @@ from benchmarks.batch import different_facts
 from benchmarks.stream import SHAPES, Stream
 from benchmarks.testbed import ROOT, Run, Testbed, child_of, resident_bytes, start_testbed
 from benchmarks.watched import readings
-from cli.demo.traffic import Message
-from sinks.archives import LISTED
-from sinks.lineage import lineages
-from sinks.manifest import Manifest
+from operations.demo.traffic import Message
+from sinks.committing.archives import LISTED
+from sinks.committing.lineage import lineages
+from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
 from tests.waiting import until
 

@@ -16,9 +16,9 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from cli.demo.traffic import Message
 from contracts.columns import KINDS
 from contracts.flags import load_contract
+from operations.demo.traffic import Message
 
 _FLAG: Final = Path(__file__).parents[1] / "examples" / "support_answer_model_route.yaml"
 EXAMPLE: Final = {_FLAG.name: _FLAG.read_text(encoding="utf-8")}

@@ -15,9 +15,9 @@ from typing import Final
 
 from benchmarks.stream import Stream
 from benchmarks.watched import BLOCKED, readings
-from cli.demo.publish import publish
-from cli.demo.traffic import Message
 from contracts.columns import KINDS
+from operations.demo.publish import publish
+from operations.demo.traffic import Message
 from pipeline.settings import PREFIX
 from tests.brokers import ApacheKafka, kafka_jars
 from tests.commands import run

@@ -16,7 +16,7 @@ import numpy as np
 from benchmarks.open_events import CONTRACT
 from benchmarks.stream import AT_A_TIME, EXAMPLE, SHAPES, START, Stream, unit_name
 from benchmarks.testbed import CLOSING, start_testbed
-from cli.demo.traffic import Message
+from operations.demo.traffic import Message
 
 UNITS: Final = 1_000_000
 HOURS: Final = 240

@@ -7,11 +7,9 @@ import codecs
 import json
 import os
 import sys
-import unicodedata
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from enum import IntEnum
-from importlib.util import find_spec
 from io import TextIOWrapper
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -20,6 +18,7 @@ import typer
 from typer._click.exceptions import NoArgsIsHelpError, UsageError  # typer has no public names for them
 
 from contracts.errors import ContractError, EvidenceError, KafkaUnavailable, SettingsError, StorageUnavailable
+from contracts.text import safe
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -33,14 +32,10 @@ def _json(chosen: bool) -> bool:  # noqa: FBT001 - typer calls it
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.", callback=_json)]
 
-_HARMFUL: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
-"""Unicode categories: control, format (among them bidirectional overrides), surrogates, private, unassigned, breaks."""
-
 _SIMILAR: Final = str.maketrans("…–−→─━┄│├└▁▂▃▄▅▆▇█▲○●✓✗", "~-->-=-||`.:-=+*#@^ooyx")
 """ASCII characters for those that commands print; each is a single one, so that tables stay aligned."""
 
 _WIDEST: Final = 10_000  # characters of a line that goes to a file or a pipe
-_UNITS: Final = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 
 
 class Exit(IntEnum):
@@ -79,12 +74,6 @@ def print_table(table: "RenderableType") -> None:
     say("\n".join(line.rstrip() for line in captured.get().splitlines()))
 
 
-def elapsed(microseconds: int) -> str:
-    """Return a span of time in its largest unit, such as `3 h`; less than a second is `0 s`."""
-    seconds = max(microseconds, 0) // 1_000_000
-    return next((f"{seconds // size} {name}" for name, size in _UNITS if seconds >= size), "0 s")
-
-
 @contextmanager
 def errors() -> Iterator[None]:
     """Turn an error into one line on stderr and exit with its code."""
@@ -119,36 +108,6 @@ def shown_progress(what: str) -> Iterator[Callable[[int, int], None]]:
     with Progress(*columns, console=Console(stderr=True), transient=True) as shown:
         task = shown.add_task("", total=0, visible=False)
         yield lambda done, total: shown.update(task, completed=done, total=total, visible=total > 0)
-
-
-def safe(text: str) -> str:
-    r"""Return the text with every control or invisible character escaped, as `\n`, `\x1b` or `\u202e`.
-
-    Nothing in it can then move the cursor, set colours or hide other text.
-    """
-    if text.isascii() and text.isprintable():
-        return text
-    return "".join(
-        each.encode("unicode_escape").decode() if unicodedata.category(each) in _HARMFUL else each for each in text
-    )
-
-
-def safe_bytes(data: bytes | None) -> str:
-    r"""Return bytes as safe text: UTF-8 is decoded, other bytes become `\xff`; no bytes are `(none)`."""
-    return "(none)" if data is None else safe(data.decode("utf-8", errors="backslashreplace"))
-
-
-def shortened(text: str, most: int) -> str:
-    """Return at most `most` characters of the text; an ellipsis replaces the last one if some are missing."""
-    return text if len(text) <= most else f"{text[: most - 1]}…"
-
-
-def remedy(extra: str) -> str:
-    """Return the end of an error: the command that adds an optional part of this distribution to the installation."""
-    installer = f"{sys.executable} -m pip install"
-    if find_spec("pip") is None:  # uv leaves it out
-        installer = f"uv pip install --python {sys.executable}"
-    return f"run: {installer} 'evidence-pipeline[{extra}]'"
 
 
 def print_any_character() -> None:

@@ -4,10 +4,11 @@ import json
 
 import typer
 
-from cli.console import JsonOption, remedy, say
+from cli.console import JsonOption, say
 from contracts.errors import SettingsError
 from pipeline.clock import Clock
 from pipeline.settings import load
+from sinks.extras import remedy
 
 export = typer.Typer(help="Keep a Delta log beside the lake's files.", no_args_is_help=True, add_completion=False)
 
@@ -24,7 +25,7 @@ def delta(as_json: JsonOption = False) -> None:
     The log names the files that are there; no data is copied. Run it as often as readers need new facts.
     """
     try:
-        from sinks.delta_log import update_logs  # noqa: PLC0415 - an extra
+        from sinks.maintenance.delta_log import update_logs  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as missing:
         raise SettingsError(f"support for Delta is not installed; {remedy('delta')}") from missing
     changes = update_logs(load().lake, Clock().now())

@@ -14,20 +14,21 @@ from uuid import uuid4
 import msgspec
 import typer
 
-from cli.console import Exit, JsonOption, elapsed, print_table, safe, say, shown_progress, typed
-from cli.status.state import partition_states
+from cli.console import Exit, JsonOption, print_table, say, shown_progress, typed
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import Fenced, KafkaError, SettingsError
 from contracts.records import TopicOffsets
+from contracts.text import elapsed, safe
+from operations.status import partition_states
 from pipeline.clock import Clock
 from pipeline.read.topic_checks import Topic
 from pipeline.read.topics import describe_topics, topic_offsets
 from pipeline.settings import Settings, load
 from readout.format import listed
-from sinks.commit import fencing
-from sinks.forgetting import Forgetter, RowsOfUnits
-from sinks.lineage import lineages, newest_manifests, read_lake
-from sinks.manifest import Manifest
+from sinks.committing.commit import fencing
+from sinks.committing.lineage import lineages, newest_manifests, read_lake
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
 from sinks.storage import Storage, is_bucket, open_storage
 from sinks.views import reading
 

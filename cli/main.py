@@ -15,7 +15,8 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli.console import errors, print_any_character, say
 from cli.former import current_arguments
-from cli.process import leaving, start_faster, without_collector
+from cli.process import leaving, start_faster
+from operations.memory import without_collector
 
 
 class Listed(NamedTuple):
@@ -27,7 +28,7 @@ class Listed(NamedTuple):
 
 
 COMMANDS: Final = {
-    "demo": Listed("cli.demo.cli", "demo", "Run an A/B test with planted faults on a broker of its own."),
+    "demo": Listed("cli.demo", "demo", "Run an A/B test with planted faults on a broker of its own."),
     "topics": Listed("cli.topics", "topics", "Create the topics, or check them."),
     "worker": Listed("cli.worker", "worker", "Read the topics and write facts to the lake."),
     "readout": Listed("cli.readout", "readout", "Propose what to do: expand, continue, pause or roll back."),
@@ -35,16 +36,16 @@ COMMANDS: Final = {
     "serve": Listed("cli.serve", "serve", "Show all experiments and their readouts as web pages."),
     "signals": Listed("cli.signals.cli", "signals", "List rollback signals, or explain one."),
     "backtest": Listed("cli.signals.cli", "backtest", "Show what the rollback rules of a flag would have done."),
-    "unit": Listed("cli.unit.cli", "unit", "Show what became of one unit, and whether it counts."),
+    "unit": Listed("cli.unit", "unit", "Show what became of one unit, and whether it counts."),
     "forget": Listed("cli.forget", "forget", "Remove units from the lake for good."),
     "query": Listed("cli.query.cli", "query", "Query the lake with SQL."),
     "export": Listed("cli.export", "export", "Keep a Delta log beside the lake's files."),
-    "status": Listed("cli.status.cli", "status", "Show how far each partition is, and what blocks it."),
+    "status": Listed("cli.status", "status", "Show how far each partition is, and what blocks it."),
     "dlq": Listed("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
-    "doctor": Listed("cli.doctor.cli", "doctor", "Find out what is wrong with the producers."),
-    "contracts": Listed("cli.contracts.cli", "contracts_app", "Check and compare flag files, print JSON Schemas."),
-    "verify": Listed("cli.verify.cli", "verify", "Audit the lake against the topics."),
-    "traffic": Listed("cli.demo.cli", "traffic", "Publish synthetic events for all flags until stopped."),
+    "doctor": Listed("cli.doctor", "doctor", "Find out what is wrong with the producers."),
+    "contracts": Listed("cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."),
+    "verify": Listed("cli.verify", "verify", "Audit the lake against the topics."),
+    "traffic": Listed("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),
 }
 
 

@@ -2,7 +2,6 @@
 
 import atexit
 import ctypes
-import gc
 import os
 import sys
 from collections.abc import Iterator
@@ -62,15 +61,3 @@ def hold_memory() -> None:
         for parameter, value in (_TRIM_THRESHOLD, _MMAP_THRESHOLD):
             mallopt(parameter, value)
     pa.set_memory_pool(pa.system_memory_pool())
-
-
-@contextmanager
-def without_collector() -> Iterator[None]:
-    """Disable the garbage collector, which scans millions of rows without finding a cycle."""
-    enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if enabled:
-            gc.enable()

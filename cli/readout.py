@@ -32,7 +32,7 @@ def readout(
     if save is not None:
         write(save, text_to_save(observed))
     if html is not None:
-        from readout.page import page  # noqa: PLC0415
+        from readout.web.page import page  # noqa: PLC0415
 
         write(html, page(found))
     if as_json:

@@ -91,9 +91,9 @@ def server(host: str, port: int, lake: str, trace_url: str | None = None) -> Thr
 def flag_page(lake: str, flag_key: str) -> str:
     """Return the page of a flag, or for an empty key the list of all. Raises what `observe` raises."""
     from readout.lake import observe  # noqa: PLC0415 - these load DuckDB
-    from readout.overview import overview  # noqa: PLC0415
-    from readout.page import page  # noqa: PLC0415
     from readout.readout import readout  # noqa: PLC0415
+    from readout.web.overview import overview  # noqa: PLC0415
+    from readout.web.page import page  # noqa: PLC0415
 
     now = datetime.now(UTC)
     return page(readout(observe(lake, flag_key, now)), home="/") if flag_key else overview(lake, now)
@@ -104,9 +104,9 @@ def unit_page(lake: str, unit_id: str, trace_url: str | None = None) -> str:
 
     Raises what `path_of` raises.
     """
-    from cli.unit import words  # noqa: PLC0415 - these load DuckDB
-    from cli.unit.path import path_of  # noqa: PLC0415
-    from readout.page import from_template  # noqa: PLC0415
+    from readout.unit import words  # noqa: PLC0415 - these load DuckDB
+    from readout.unit.path import path_of  # noqa: PLC0415
+    from readout.web.page import from_template  # noqa: PLC0415
 
     path = path_of(lake, unit_id)
     return from_template("unit.html", path=path, words=words, trace_url=trace_url)
@@ -114,7 +114,7 @@ def unit_page(lake: str, unit_id: str, trace_url: str | None = None) -> str:
 
 def _made(make: Callable[[], str]) -> tuple[HTTPStatus, str]:
     """Return the page, or one that says why there is none."""
-    from readout.page import message  # noqa: PLC0415
+    from readout.web.page import message  # noqa: PLC0415
 
     try:
         return HTTPStatus.OK, make()

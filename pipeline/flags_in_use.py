@@ -16,7 +16,7 @@ from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import Contract, ContractBook
 from contracts.times import format_time
 from pipeline.flag_directory import FlagFiles, Sources, flag_files
-from sinks.contract_store import ContractStore, Release
+from sinks.committing.contract_store import ContractStore, Release
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)

@@ -34,11 +34,11 @@ from pipeline.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
-from sinks.compaction import lacks_columns
-from sinks.lineage import lineages
-from sinks.manifest import Manifest
+from sinks.committing.lineage import lineages
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.compaction import lacks_columns
+from sinks.maintenance.takeover import take_over
 from sinks.storage import Storage
-from sinks.takeover import take_over
 
 log = logging.getLogger(__name__)
 

@@ -23,8 +23,8 @@ from pipeline.read.fetch import FetchPart
 from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import RefusedRecord, Unsaved
-from sinks.manifest import Manifest
-from sinks.segments import UNIT_HASH
+from sinks.committing.manifest import Manifest
+from sinks.formats.segments import UNIT_HASH
 
 if TYPE_CHECKING:
     from contracts.columns import Kind

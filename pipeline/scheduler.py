@@ -24,7 +24,7 @@ from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
 from pipeline.write.checkpoint import Checkpointer, Closes
 from pipeline.write.unsaved import Unsaved
-from sinks.manifest import Manifest
+from sinks.committing.manifest import Manifest
 from sinks.storage import is_bucket
 
 log = logging.getLogger(__name__)

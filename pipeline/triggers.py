@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from sinks.manifest import Manifest
+from sinks.committing.manifest import Manifest
 
 if TYPE_CHECKING:
     from pipeline.owned_partitions import OwnedPartition

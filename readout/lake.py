@@ -14,10 +14,10 @@ from readout.observed import INCIDENTS, LATELY, MANY, Checkpoints, Observed, Sig
 from readout.population import Population
 from signals.signal import Signal
 from signals.store import SignalStore
-from sinks.flag_views import metric_columns, view_name
-from sinks.sql_text import quoted
+from sinks.query.flag_views import metric_columns, view_name
+from sinks.query.sql_text import quoted
+from sinks.query.unit_views import is_same_question
 from sinks.storage import open_storage
-from sinks.unit_views import is_same_question
 from sinks.views import reading
 from sinks.warehouse.views import unmatched
 

@@ -19,8 +19,8 @@ from contracts.errors import UnknownFlag
 from contracts.flags import Contract, Metric, Ratio, load_contract
 from contracts.times import to_datetime
 from readout.observed import INCIDENTS, Checkpoints, Point, Sample, Samples, Segment, ordered
-from sinks.sql_text import literal, quoted
-from sinks.unit_views import has_ended, names_alone, needing_events, units_query
+from sinks.query.sql_text import literal, quoted
+from sinks.query.unit_views import has_ended, names_alone, needing_events, units_query
 from sinks.warehouse.views import read_tables
 
 _CLEAN: Final = f"NOT ({' OR '.join(INCIDENTS.values())})"

@@ -11,9 +11,9 @@ from rich.table import Table
 from rich.text import Text
 
 from readout import words
-from readout.charts import MarginScale
 from readout.format import amount, change, day, interval, label, moment
 from readout.result import FullReadout, MetricRow, Readout
+from readout.web.charts import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
 _ADVICE: Final = {"expand": "bold cyan", "continue": "bold", "pause": "bold red", "roll_back": "bold red"}

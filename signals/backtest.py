@@ -20,7 +20,7 @@ from signals.detector import WATCHED, Detector, Stretch, Watch
 from signals.segment_harm import SegmentHarm
 from signals.store import SignalStore
 from signals.windows import STEP, Floats, Sightings, together
-from sinks.arrays import Integers
+from sinks.formats.arrays import Integers
 from sinks.storage import open_storage
 from sinks.views import connect, explained
 

@@ -22,8 +22,8 @@ from contracts.placement import murmur2_partition
 from contracts.times import format_time
 from signals.signal import Action, Evidence, RuleKind, Scope, Signal, signal_id
 from signals.windows import STEP, Floats, Sightings
-from sinks.arrays import Booleans, Coded, Integers, times
-from sinks.sql_text import literal
+from sinks.formats.arrays import Booleans, Coded, Integers, times
+from sinks.query.sql_text import literal
 
 WATCHED: Final = [
     *("kind", "event_time", "record_time", "unit_id", "variation", "event"),

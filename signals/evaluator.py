@@ -21,8 +21,8 @@ from signals.signal import Signal
 from signals.spans import SLOWLY
 from signals.store import SignalStore
 from signals.windows import STEP, Sightings
-from sinks.lineage import lineages, newest_manifests
-from sinks.manifest import Manifest
+from sinks.committing.lineage import lineages, newest_manifests
+from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
 
 _SLACK: Final = 10_000_000

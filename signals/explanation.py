@@ -10,7 +10,7 @@ from signals.backtest import backtest, latest_contract, read_history
 from signals.detector import Detector
 from signals.detectors import detectors_of
 from signals.signal import Signal
-from sinks.sql_text import literal
+from sinks.query.sql_text import literal
 from sinks.views import reading
 
 _BEFORE: Final = 6  # windows before the signal that are shown

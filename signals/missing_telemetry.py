@@ -15,7 +15,7 @@ from contracts.flag_files import State, TelemetryRule
 from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, events_of, length_of, published_at
 from signals.signal import Signal
 from signals.windows import STEP, Floats, Sightings, together, without_outliers
-from sinks.arrays import Booleans, Integers, times
+from sinks.formats.arrays import Booleans, Integers, times
 
 TELEMETRY: Final = ("exposure", "outcome")
 """The kinds of events that keep coming while a flag is in use."""

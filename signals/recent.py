@@ -12,9 +12,9 @@ from contracts.columns import TIMESTAMP, Kind
 from signals.detector import WATCHED, Detector
 from signals.signal import OffsetRange, Signal
 from signals.windows import Sightings, together
-from sinks.arrays import Coded
-from sinks.manifest import Manifest, SegmentRef
-from sinks.segments import stored
+from sinks.committing.manifest import Manifest, SegmentRef
+from sinks.formats.arrays import Coded
+from sinks.formats.segments import stored
 from sinks.storage import Storage
 
 _PLACES: Final = ["kind", "flag_key", "event_time", "variation", "topic", "offset"]

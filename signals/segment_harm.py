@@ -22,10 +22,10 @@ from contracts.times import format_time
 from signals.detector import Detector, Scale, Stretch, Watch, by_variation, reading_of
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, together
-from sinks.arrays import Booleans, Coded, Integers
-from sinks.flag_views import view_name
-from sinks.sql_text import literal, quoted
-from sinks.unit_views import aggregated, as_counted, units_query
+from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.query.flag_views import view_name
+from sinks.query.sql_text import literal, quoted
+from sinks.query.unit_views import aggregated, as_counted, units_query
 from sinks.views import connect
 
 LOOK: Final = HOUR

@@ -15,8 +15,8 @@ from signals.detector import Detector, Scale, Stretch, Watch, events_of, publish
 from signals.signal import OffsetRange, Signal
 from signals.store import QUIET
 from signals.windows import STEP, Floats, Sightings, counted
-from sinks.arrays import Booleans, Coded, Integers, entries, times
-from sinks.sql_text import literal
+from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
+from sinks.query.sql_text import literal
 
 _READ: Final = [
     *("flag_key", "event_time", "record_time", "variation", "topic", "offset"),

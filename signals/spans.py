@@ -14,7 +14,7 @@ from contracts.aggregates import Aggregate
 from contracts.durations import HOUR, MINUTE
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, counted, surprise, units_seen
-from sinks.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers
 
 _SURPRISE: Final = 6.0
 """A rate is not chance if so many affected units, or more, have a probability of 10 to the power of -6."""

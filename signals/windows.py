@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.aggregates import Aggregate
-from sinks.arrays import Booleans, Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_first
 
 STEP: Final = 20_000_000
 """µs between the ends of two windows."""

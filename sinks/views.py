@@ -29,17 +29,17 @@ from contracts.dead_letters import REASONS
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import Metric
-from sinks import version_1
-from sinks.commit import MARKER
-from sinks.contract_store import stored_contracts
-from sinks.flag_views import flag_views
-from sinks.lineage import Lineage, newest_manifests, read_lake
-from sinks.manifest import Manifest
-from sinks.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.committing.commit import MARKER
+from sinks.committing.contract_store import stored_contracts
+from sinks.committing.lineage import Lineage, newest_manifests, read_lake
+from sinks.committing.manifest import Manifest
+from sinks.formats import version_1
+from sinks.formats.tables import TABLES
+from sinks.query.flag_views import flag_views
+from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.query.unit_views import names_alone, open_units_query
+from sinks.query.view_tables import contract_tables, manifest_tables, range_table
 from sinks.storage import WAY_OUT, Storage, is_bucket, location_of, open_storage
-from sinks.tables import TABLES
-from sinks.unit_views import names_alone, open_units_query
-from sinks.view_tables import contract_tables, manifest_tables, range_table
 from sinks.warehouse.views import add_tables
 
 TRIES: Final = 6
@@ -56,7 +56,7 @@ def _counts(condition: str, names: Iterable[str]) -> str:
     return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
 
 
-_VIEWS: Final = Template(Path(__file__).with_suffix(".sql").read_text(encoding="utf-8")).substitute(
+_VIEWS: Final = Template((Path(__file__).parent / "query" / "views.sql").read_text(encoding="utf-8")).substitute(
     unjoined=_counts("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
     refused=_counts(
         "fate = 'refused' AND reason = {}", [*(each for each in REASONS if each not in UNJOINED_REASONS), "rerouted"]

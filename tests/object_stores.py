@@ -17,7 +17,7 @@ from unittest.mock import patch
 from moto.s3.responses import S3Response
 from moto.server import ThreadedMotoServer
 
-from cli.demo.broker import free_port
+from operations.demo.broker import free_port
 from tests.waiting import until
 
 __all__ = ["CREDENTIALS", "moto_server", "new_lake", "versity_gateway"]

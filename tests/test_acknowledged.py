@@ -11,10 +11,10 @@ from typing import Final
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-from cli.demo.publish import publish
-from cli.demo.traffic import Message
 from evidence_client import KafkaPublisher
 from evidence_client.events import Message as ClientMessage
+from operations.demo.publish import publish
+from operations.demo.traffic import Message
 from pipeline.write.producer import Outbox, OutgoingRecord
 from tests.mock_brokers import mock_brokers
 

@@ -11,9 +11,9 @@ import nbformat
 import pytest
 from obstore.store import from_url
 
-from cli.demo.demo import EXAMPLE, contract_for, run_demo
-from cli.demo.traffic import RESOLVED
 from contracts.flags import load_contract
+from operations.demo.demo import EXAMPLE, contract_for, run_demo
+from operations.demo.traffic import RESOLVED
 from readout.lake import observe
 from readout.readout import readout
 from readout.result import FullReadout
@@ -29,7 +29,7 @@ def demo(tmp_path_factory: pytest.TempPathFactory, embedded: str) -> tuple[Termi
     It runs from a wheel, for a user whose service has packages named like ours and who has settings of another cluster.
     """
     directory = tmp_path_factory.mktemp("demo")
-    for package in ("cli", "contracts", "pipeline", "readout", "signals", "sinks"):
+    for package in ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks"):
         (directory / "service" / package).mkdir(parents=True)
         (directory / "service" / package / "__init__.py").write_text(f"raise ImportError('not our {package}')")
     others = {"EVIDENCE_BOOTSTRAP_SERVERS": "localhost:1", "EVIDENCE_GROUP": "somebody", "PYTHONPATH": "service"}

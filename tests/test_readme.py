@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from cli.demo.broker import embedded_broker
 from contracts.columns import KINDS
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import ContractBook, load_contract
+from operations.demo.broker import embedded_broker
 from pipeline.decode.decoder import Decoder
 from pipeline.settings import Settings
 from tests.client.topics import Topics

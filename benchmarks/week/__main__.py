@@ -29,7 +29,7 @@ from signals.segment_harm import SegmentHarm
 from signals.signal import Signal
 from signals.store import SignalStore
 from signals.windows import Sightings
-from sinks.contract_store import ContractStore
+from sinks.committing.contract_store import ContractStore
 from tests.signals.lakes import PARTITIONS, Lake
 
 STEP: Final = 1_800_000_000

@@ -11,13 +11,13 @@ from rich.table import Table
 
 from cli.console import Exit, JsonOption, print_table, say, shown_progress
 from cli.dlq import output
-from cli.dlq.corrections import Correction
-from cli.dlq.decisions import ReplayJudge
-from cli.dlq.reading import Filter, parse_moment, read_letters
-from cli.dlq.replay import ReplayLedger, find_replayed, publish_again
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
+from operations.dead_letters.corrections import Correction
+from operations.dead_letters.decisions import ReplayJudge
+from operations.dead_letters.reading import Filter, parse_moment, read_letters
+from operations.dead_letters.replay import ReplayLedger, find_replayed, publish_again
 from pipeline.clock import Clock
 from pipeline.flags_in_use import known_flags
 from pipeline.read.topic_reader import KafkaReader, TopicReader

@@ -9,11 +9,11 @@ import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import elapsed, safe, safe_bytes, shortened
-from cli.dlq.replay import LedgerAction, LedgerEntry
 from contracts.dead_letters import REASONS, DeadLetter, Problem
 from contracts.durations import MINUTE
+from contracts.text import elapsed, safe, safe_bytes, shortened
 from contracts.times import format_time
+from operations.dead_letters.replay import LedgerAction, LedgerEntry
 
 SHOWN_CHARACTERS: Final = 4_000
 """Of a value, key or header; `--json` has all of it."""

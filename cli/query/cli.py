@@ -10,13 +10,14 @@ from typing import Annotated
 import duckdb
 import typer
 
-from cli.console import JsonOption, print_data_exactly, safe, say, typed
+from cli.console import JsonOption, print_data_exactly, say, typed
 from cli.query.formats import Form, formatted
-from cli.query.read_only import check_read_only, lock
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
+from contracts.text import safe
 from contracts.times import format_time
 from pipeline.settings import Settings, load
+from sinks.query.read_only import check_read_only, lock
 from sinks.views import PAUSE_S, TRIES, connect, explained
 from sinks.warehouse.views import problems
 

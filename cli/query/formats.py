@@ -11,8 +11,8 @@ import duckdb
 import pyarrow as pa
 from pyarrow import csv
 
-from cli.console import safe, shortened
-from sinks.sql_text import literal
+from contracts.text import safe, shortened
+from sinks.query.sql_text import literal
 
 Form = Literal["text", "csv", "json"]
 

@@ -9,10 +9,10 @@ from typing import Annotated
 import typer
 
 from cli.console import JsonOption, print_table, say, write
-from cli.dlq.reading import parse_moment
 from cli.signals import terminal
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
+from operations.dead_letters.reading import parse_moment
 from pipeline.flag_directory import flag_files
 from pipeline.settings import load
 from signals.backtest import backtest as backtested
@@ -21,7 +21,7 @@ from signals.detectors import detectors_of
 from signals.explanation import explanation
 from signals.signal import Signal
 from signals.store import SignalStore
-from sinks.lineage import read_lake
+from sinks.committing.lineage import read_lake
 from sinks.storage import open_storage
 
 
@@ -75,7 +75,7 @@ def backtest(
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
     found = backtested(detectors, history)
     if html is not None:
-        from cli.signals.page import page  # noqa: PLC0415
+        from readout.web.backtest import page  # noqa: PLC0415
 
         write(html, page(found))
     if as_json:

@@ -11,9 +11,9 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import safe
-from cli.signals import words
+from contracts.text import safe
 from contracts.times import format_time
+from readout import signal_words as words
 from readout.format import address_of
 from signals.backtest import Json
 from signals.signal import Signal

@@ -32,9 +32,9 @@ from pipeline.join.open_events import (
     rows_at,
     units_to_decide,
 )
-from sinks.arrays import Coded, table_of, times
-from sinks.manifest import Horizon
-from sinks.tables import EVENTS, UNJOINED
+from sinks.committing.manifest import Horizon
+from sinks.formats.arrays import Coded, table_of, times
+from sinks.formats.tables import EVENTS, UNJOINED
 
 MEMORY: Final = 10**9
 """Bytes that a close may take by default."""

@@ -18,8 +18,8 @@ from contracts.aggregates import Aggregate
 from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
 from contracts.flags import DIMENSIONS, UNUSED_STATES, Contract, unit_kind
-from sinks.arrays import Booleans, Coded, Integers, entries, offsets, table_of, times
-from sinks.tables import FACTS
+from sinks.formats.arrays import Booleans, Coded, Integers, entries, offsets, table_of, times
+from sinks.formats.tables import FACTS
 
 _ROUTE: Final = ("assignment_unit", *DIMENSIONS)
 _OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", *_ROUTE]

@@ -18,8 +18,8 @@ from contracts.columns import KINDS
 from contracts.fates import UNJOINED_REASONS
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, pieces_at, rows_at
 from pipeline.join.windows import Windows, opening
-from sinks.arrays import Booleans, Coded, Integers, is_first, is_shared, times
-from sinks.segments import Source
+from sinks.formats.arrays import Booleans, Coded, Integers, is_first, is_shared, times
+from sinks.formats.segments import Source
 
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
 UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, _DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))

@@ -20,13 +20,13 @@ import pyarrow.compute as pc
 from contracts.errors import OutOfMemory
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import LATEST
-from sinks.arrays import Booleans, Coded, Integers, is_first, times
-from sinks.parquet import gathered
-from sinks.segments import RESIDUE, SEGMENT, Source
+from sinks.formats.arrays import Booleans, Coded, Integers, is_first, times
+from sinks.formats.parquet import gathered
+from sinks.formats.segments import RESIDUE, SEGMENT, Source
 
 if TYPE_CHECKING:
     from contracts.flags import Contract
-    from sinks.manifest import Horizon
+    from sinks.committing.manifest import Horizon
 
 RowIds: TypeAlias = npt.NDArray[np.int64]
 """Rows of several sources: `PER_SOURCE` times the source's number, plus `_BATCH` times the batch's, plus the row's.

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from sinks.arrays import Booleans, Integers, is_first, is_shared
+from sinks.formats.arrays import Booleans, Integers, is_first, is_shared
 
 
 class Timeline:

@@ -17,7 +17,7 @@ from contracts.errors import KafkaUnavailable, OffsetsLost, TopicsUnfit, WrongLa
 from contracts.records import TopicOffsets
 from pipeline.read.connection import connection
 from pipeline.settings import Settings
-from sinks.manifest import NO_TOPIC_ID, Manifest, TopicState
+from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
 GROUP_TIMEOUT_S: Final = 30.0
 """The group's coordinator may have to load first, which takes seconds on a cluster that has just started."""

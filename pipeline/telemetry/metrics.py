@@ -18,7 +18,7 @@ from contracts.flags import ContractBook
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from pipeline.write.unsaved import Unsaved
 from signals.signal import Signal
-from sinks.manifest import Manifest
+from sinks.committing.manifest import Manifest
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 

@@ -10,8 +10,8 @@ so a crash at any point costs time and nothing else. The steps, and what a crash
    every dead letter of the close. A crash leaves dead letters that the next attempt sends again; their headers name the
    record, so they can be told apart.
 4. *commit*: the manifest exists. From this instant the checkpoint is in effect.
-5. *publish* and 6. *prune*: see `sinks.commit`, which compactions use too. The next owner finishes them after a crash.
-7. *report*: the offsets are committed to Kafka, for tools that show lag (`OwnedPartitions.report`).
+5. *publish* and 6. *prune*: see `sinks.committing.commit`, which compactions use too. The next owner finishes them
+after a crash. 7. *report*: the offsets are committed to Kafka, for tools that show lag (`OwnedPartitions.report`).
 
 Recovery only reads the newest manifest.
 """
@@ -27,11 +27,11 @@ from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.staging import Staging
 from pipeline.write.unsaved import Unsaved
-from sinks.archives import archived
-from sinks.commit import COMMIT_STEPS, Committer, fencing
-from sinks.contract_store import ContractStore
-from sinks.manifest import Manifest, TopicState
-from sinks.parquet import Stamp
+from sinks.committing.archives import archived
+from sinks.committing.commit import COMMIT_STEPS, Committer, fencing
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.manifest import Manifest, TopicState
+from sinks.formats.parquet import Stamp
 from sinks.storage import Storage
 
 Closes = Literal["nothing", "due", "everything"]

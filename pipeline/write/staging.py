@@ -23,14 +23,14 @@ import pyarrow as pa
 from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput, in_source, pieces_at
 from pipeline.write.unsaved import Unsaved
-from sinks.arrays import Coded, table_of, times
-from sinks.contract_store import ContractStore
-from sinks.manifest import Close, ContractUse, FileRef, Horizon, Manifest, ResidueRef, SegmentRef, merged
-from sinks.parquet import Stamp
-from sinks.rewriting import fates_of
-from sinks.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored, write_residue, write_segment
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.manifest import Close, ContractUse, FileRef, Horizon, Manifest, ResidueRef, SegmentRef, merged
+from sinks.formats.arrays import Coded, table_of, times
+from sinks.formats.parquet import Stamp
+from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored, write_residue, write_segment
+from sinks.formats.tables import REFUSED, UNIT_EVENTS, stage_table
+from sinks.maintenance.rewriting import fates_of
 from sinks.storage import Storage, StoredFile, parallel
-from sinks.tables import REFUSED, UNIT_EVENTS, stage_table
 
 _F = TypeVar("_F", SegmentRef, ResidueRef)
 _Write: TypeAlias = Callable[..., _F | None]

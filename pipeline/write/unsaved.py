@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from sinks.manifest import Range
+from sinks.committing.manifest import Range
 
 
 class RefusedRecord(NamedTuple):

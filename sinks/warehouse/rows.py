@@ -15,7 +15,7 @@ import pyarrow as pa
 from contracts.columns import TIMESTAMP
 from contracts.errors import SettingsError, StorageUnavailable, UnreadableTable
 from contracts.flags import Table
-from sinks.sql_text import literal, quoted
+from sinks.query.sql_text import literal, quoted
 from sinks.storage import is_bucket, location_of, parallel
 from sinks.warehouse.cells import UNIT, cell, number_forms, time_forms
 

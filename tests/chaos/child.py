@@ -33,8 +33,8 @@ from pipeline.partition import Partition
 from pipeline.read.consumer import WholeFetchConsumer
 from pipeline.settings import load
 from pipeline.write.unsaved import Unsaved
-from sinks.compaction import Compactor
-from sinks.manifest import Manifest
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.compaction import Compactor
 from sinks.storage import open_storage
 from tests.chaos.points import Plan, Points, WatchedStorage
 

@@ -17,9 +17,9 @@ from typing import Any, Final, Self
 
 from confluent_kafka import Producer
 
-from cli.demo.traffic import Message
 from contracts.placement import murmur2_partition
 from contracts.times import format_time
+from operations.demo.traffic import Message
 from pipeline.write.producer import RELIABLE
 from tests.integration.deployment import Deployment
 

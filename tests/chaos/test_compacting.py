@@ -11,12 +11,12 @@ from pathlib import Path
 import duckdb
 import pytest
 
-from cli.verify.audit import audit
+from operations.audit.audit import audit
 from sinks.storage import LocalStorage
 from sinks.views import connect
 from tests.chaos.forms import long_form
 from tests.chaos.points import COMPACTING, Plan
-from tests.cli.verify.auditing import topics_of
+from tests.operations.audit.auditing import topics_of
 from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.waiting import until
 

@@ -9,10 +9,10 @@ from typing import Any
 import pyarrow.parquet as pq
 import pytest
 
-from cli.verify.audit import audit
 from contracts.errors import LakeError
-from sinks.lineage import Lineage, open_lake, read_lake
-from sinks.manifest import Manifest
+from operations.audit.audit import audit
+from sinks.committing.lineage import Lineage, open_lake, read_lake
+from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 

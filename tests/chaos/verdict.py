@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Any, Final
 
-from sinks.archives import table_files
+from sinks.committing.archives import table_files
 from sinks.storage import open_storage
 from tests.chaos.load import Expected, Fact
 from tests.integration.deployment import Deployment, Place

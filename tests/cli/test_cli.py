@@ -11,7 +11,7 @@ import pytest
 
 from cli.console import Exit
 from cli.main import COMMANDS, main
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import FLAG
 
@@ -107,7 +107,7 @@ def test_a_broken_flag_file_is_named_by_line(evidence: Run, home: Path) -> None:
 @pytest.mark.usefixtures("lake")
 def test_the_status_needs_no_broker(evidence: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """The state of the lake is shown; the exit code reports that no broker answers."""
-    monkeypatch.setattr("cli.status.state.TIMEOUT_S", 0.2)
+    monkeypatch.setattr("operations.status.TIMEOUT_S", 0.2)
     ended = evidence("status", "--json")
     output = json.loads(ended.out)
     assert ended.code == Exit.UNREACHABLE

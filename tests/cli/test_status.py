@@ -8,8 +8,10 @@ from typing import Any, Final
 import pytest
 from rich.console import Console
 
-from cli.status.cli import screen, watched
-from cli.status.state import (
+from cli.status import screen, watched
+from contracts.errors import ContractError
+from contracts.records import TopicOffsets
+from operations.status import (
     Blocker,
     PartitionStatus,
     RefusedCount,
@@ -18,15 +20,13 @@ from cli.status.state import (
     look,
     partition_states,
 )
-from contracts.errors import ContractError
-from contracts.records import TopicOffsets
 from pipeline.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from signals.store import SignalStore
-from sinks.lineage import Lineage, open_lake
-from sinks.manifest import Manifest
+from sinks.committing.lineage import Lineage, open_lake
+from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
-from tests.cli.dlq.lakes import lab_on_disk
+from tests.operations.dead_letters.lakes import lab_on_disk
 from tests.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, exposure, outcome
 from tests.pipeline.telemetry.looks import MINUTE, SECOND
 from tests.signals.test_signal import SIGNAL
@@ -241,7 +241,7 @@ def test_watching_refreshes_until_it_is_stopped(tmp_path: Path, monkeypatch: pyt
     """The lake gets its first checkpoint while it is watched, without a broker."""
     storage = LocalStorage(tmp_path)
     open_lake(storage, lambda: "lake")
-    monkeypatch.setattr("cli.status.state.TIMEOUT_S", 0.1)
+    monkeypatch.setattr("operations.status.TIMEOUT_S", 0.1)
     looks = iter((True, True, False))
 
     def keep_watching() -> bool:

@@ -9,9 +9,9 @@ import yaml
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from cli.contracts.rules import RULES
 from contracts import flag_files
 from contracts.changes import effect_of
+from contracts.checklist import RULES
 from contracts.flag_files import FlagFile
 from contracts.flags import load_contract
 from tests.contracts.records import EXAMPLE

@@ -11,8 +11,8 @@ from contracts.records import Record
 from contracts.times import parse_time
 from pipeline.decode.decoder import Decoder
 from pipeline.join.open_events import CloseInput
-from sinks.manifest import Horizon
-from sinks.segments import hashed, in_memory
+from sinks.committing.manifest import Horizon
+from sinks.formats.segments import hashed, in_memory
 from tests.golden.records import CASES, EXAMPLE, GOLDEN, KINDS, PARTITION, expected, played
 from tests.properties.chain import Chain, close_whole, published
 from tests.properties.comparing import differences

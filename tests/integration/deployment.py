@@ -15,17 +15,17 @@ from typing import Any, Final, NamedTuple
 import pyarrow.parquet as pq
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-from cli.demo.publish import publish
-from cli.demo.traffic import Message
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.flags import read_contracts
+from operations.demo.publish import publish
+from operations.demo.traffic import Message
 from pipeline.read import topics
 from pipeline.settings import Settings
 from pipeline.write.producer import RELIABLE
 from signals.signal import Signal
-from sinks.lineage import lineages
-from sinks.manifest import Manifest
+from sinks.committing.lineage import lineages
+from sinks.committing.manifest import Manifest
 from sinks.storage import open_storage
 from tests.commands import environment, run, running
 from tests.pipeline import lab

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from sinks.compaction import FEWEST
+from sinks.maintenance.compaction import FEWEST
 from tests.integration.deployment import Deployment, exposure, pair
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sinks.compaction import FEWEST
+from sinks.maintenance.compaction import FEWEST
 from tests.integration.deployment import Deployment, exposure, pair
 
 

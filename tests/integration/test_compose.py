@@ -17,7 +17,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from cli.demo.broker import free_port
+from operations.demo.broker import free_port
 from tests.brokers import ApacheKafka, kafka_jars
 from tests.commands import run, running
 from tests.waiting import until

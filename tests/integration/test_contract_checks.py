@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from cli.contracts.cli import topic_findings
+from cli.contracts import topic_findings
 from contracts.durations import parse_duration
 from contracts.flags import load_contract
 from pipeline.read.topics import create_topics

@@ -9,12 +9,12 @@ from typing import Final
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from cli.demo.traffic import Message, encode
-from cli.doctor.cli import diagnose
-from cli.doctor.findings import Diagnosis
+from cli.doctor import diagnose
+from operations.demo.traffic import Message, encode
+from operations.doctor.findings import Diagnosis
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
-from tests.cli.doctor.traffic import CONTRACT, healthy
 from tests.integration.deployment import Deployment, pair
+from tests.operations.doctor.traffic import CONTRACT, healthy
 
 PARTITIONS: Final = 6
 SINGLE: Final = {"batch.num.messages": 1}  # for end offsets, the embedded broker counts a batch as one record

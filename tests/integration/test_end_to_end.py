@@ -7,10 +7,10 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
-from cli.demo.demo import EXAMPLE, contract_for
-from cli.demo.planted import generate
 from contracts.dead_letters import REASONS
 from contracts.flags import load_contract
+from operations.demo.demo import EXAMPLE, contract_for
+from operations.demo.planted import generate
 from tests.integration.deployment import Deployment, exposure, outcome
 
 EVENTS, PARTITIONS = 2_000, 3

@@ -14,7 +14,7 @@ import pytest
 import yaml
 from cloudcoil.resources import get_model
 
-from cli.demo.broker import free_port
+from operations.demo.broker import free_port
 from pipeline.settings import Settings
 from sinks.storage import open_storage
 from tests.brokers import ApacheKafka

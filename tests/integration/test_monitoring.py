@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from cli.demo.broker import free_port
-from cli.status.state import look
 from contracts.dead_letters import DLQ_SUFFIX
+from operations.demo.broker import free_port
+from operations.status import look
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
 from sinks.views import connect
 from tests.brokers import ApacheKafka

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from cli.demo.broker import free_port
 from contracts.dead_letters import DLQ_SUFFIX
+from operations.demo.broker import free_port
 from tests.brokers import ApacheKafka
 from tests.integration.deployment import Deployment, exposure, pair
 

@@ -11,10 +11,10 @@ from typing import Any, Final
 import pytest
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
-from cli.demo.traffic import Message
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER
 from contracts.placement import crc32_partition, murmur2_partition
 from contracts.times import format_time
+from operations.demo.traffic import Message
 from sinks.views import connect
 from tests.brokers import ApacheKafka
 from tests.integration.deployment import Deployment, Letter, exposure, guardrail, outcome, pair

@@ -10,13 +10,13 @@ from typing import Final
 import pytest
 from confluent_kafka import Consumer, Message, TopicPartition
 
-from cli.demo.demo import EXAMPLE
-from cli.demo.planted import Traffic, generate
-from cli.demo.publish import publish, run_traffic
 from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable
 from contracts.flags import load_contract
 from contracts.placement import murmur2_partition
+from operations.demo.demo import EXAMPLE
+from operations.demo.planted import Traffic, generate
+from operations.demo.publish import publish, run_traffic
 from pipeline.read import topics
 from pipeline.settings import Settings
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from confluent_kafka import TopicPartition
 
-from cli.demo.demo import EXAMPLE, contract_for
-from cli.demo.planted import generate
 from contracts.flags import load_contract
+from operations.demo.demo import EXAMPLE, contract_for
+from operations.demo.planted import generate
 from pipeline.read.topics import await_brokers
 from tests.brokers import ApacheKafka
 from tests.integration.deployment import Deployment, exposure, outcome, pair

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import pytest
 
-from cli.demo.traffic import Message
 from contracts.placement import murmur2_partition
+from operations.demo.traffic import Message
 from tests.integration.deployment import Deployment, exposure, outcome
 from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, METRIC, insight
 

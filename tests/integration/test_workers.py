@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from cli.demo.traffic import Message
+from operations.demo.traffic import Message
 from tests.brokers import ApacheKafka
 from tests.integration.deployment import Deployment, RunningWorker, pair
 

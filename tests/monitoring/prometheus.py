@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import yaml
 
-from cli.demo.broker import free_port
+from operations.demo.broker import free_port
 from tests.waiting import until
 
 __all__ = ["ALERTS", "PrometheusMissing", "Server", "promtool", "serving", "sixty_times_faster"]

@@ -14,7 +14,7 @@ from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
 from pipeline.settings import describe
 from pipeline.telemetry.metrics import METRICS
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.brokers import ApacheKafka
 from tests.pages import README, ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse

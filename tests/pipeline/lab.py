@@ -23,11 +23,11 @@ from pipeline.write.checkpoint import Checkpointer, Closes, first_manifest
 from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
-from sinks.compaction import Compactor
-from sinks.contract_store import ContractStore
-from sinks.manifest import Manifest, TopicState
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.manifest import Manifest, TopicState
+from sinks.maintenance.compaction import Compactor
+from sinks.maintenance.takeover import take_over
 from sinks.storage import Storage
-from sinks.takeover import take_over
 from tests.memory_storage import MemoryStorage
 
 __all__ = [

@@ -8,7 +8,7 @@ import pytest
 from contracts.errors import ContractError, DamagedFile, StorageUnavailable
 from contracts.flags import ContractBook
 from pipeline.flags_in_use import FlagsInUse, known_flags
-from sinks.contract_store import ContractStore
+from sinks.committing.contract_store import ContractStore
 from tests.memory_storage import MemoryStorage
 from tests.pipeline.lab import FLAG, NOON
 

@@ -5,7 +5,7 @@ from typing import Any, Final
 import pytest
 
 from pipeline.triggers import close_is_due, rows_due
-from sinks.manifest import Horizon, Manifest, SegmentRef, TopicState
+from sinks.committing.manifest import Horizon, Manifest, SegmentRef, TopicState
 from tests.pipeline.lab import HOUR, NOON
 
 SECOND: Final = 1_000_000

@@ -16,10 +16,10 @@ from contracts.columns import EVENT, utf8
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from pipeline.join.close import DEAD_LETTERS, MEMORY, close
 from pipeline.join.open_events import CloseInput, RowIds, in_source, rows_at
-from sinks.manifest import Horizon
-from sinks.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored
+from sinks.committing.manifest import Horizon
+from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored
+from sinks.formats.tables import EVENTS, FACTS, UNJOINED
 from sinks.storage import StoredFile
-from sinks.tables import EVENTS, FACTS, UNJOINED
 from tests.properties.events import Event, coded_table, plain_table
 from tests.properties.oracle import Rows, TableRow
 

@@ -7,8 +7,8 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cli.verify import rows
 from contracts.columns import EVENT, utf8
+from operations.audit import rows
 
 __all__ = ["EPOCH", "HOUR", "SECOND", "Event", "coded_table", "events_of", "plain_table"]
 

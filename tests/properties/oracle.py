@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from cli.verify import join
-from cli.verify.rows import TableRow
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from sinks import manifest
+from operations.audit import join
+from operations.audit.rows import TableRow
+from sinks.committing import manifest
 from tests.properties.events import Event
 
 __all__ = ["Oracle", "Rows", "TableRow"]

@@ -6,7 +6,7 @@ from pathlib import Path
 from contracts.columns import utf8
 from contracts.flags import Contract
 from pipeline.join.close import MEMORY
-from sinks import tables
+from sinks.formats import tables
 from tests.properties.chain import Chain, published, rows_of, waiting
 from tests.properties.comparing import differences, row_differences
 from tests.properties.events import Event, plain_table

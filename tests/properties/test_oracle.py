@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cli.verify.join import join
+from operations.audit.join import join
 from tests.properties.comparing import TABLES, differences, fates, without_offsets
 from tests.properties.flags import CONTRACTS, GROWING
 from tests.properties.oracle import Rows

@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from contracts.flags import load_contract
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import Lab
 

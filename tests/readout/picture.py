@@ -12,8 +12,8 @@ from PIL import Image
 from playwright.sync_api import sync_playwright
 
 from readout.lake import observe
-from readout.page import page
 from readout.readout import readout
+from readout.web.page import page
 from tests.pages import ROOT
 
 _FLAG: Final = "support_answer_model_route"

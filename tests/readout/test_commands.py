@@ -59,7 +59,7 @@ def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tm
 
 
 def _state_of_format_1(found: dict[str, Any]) -> dict[str, Any]:
-    """Return what --save of version 0a692c9 kept: by checkpoint, which facts counted."""
+    """Return what --save of version 0.0.2 kept: by checkpoint, which facts counted."""
     kept = {name: found[name] for name in ("flag_key", "epoch", "contract_version", "as_of")}
     return {**kept, "checkpoints": {"0": 1}, "refused": {}, "records": 6_000, "unaccounted": 0}
 

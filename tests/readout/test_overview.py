@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from contracts.flags import load_contract
-from readout.overview import overview
+from readout.web.overview import overview
 from tests.pipeline.lab import Lab
 from tests.readout.lakes import BEGIN, FLAG, joined
 

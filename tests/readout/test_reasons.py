@@ -8,9 +8,9 @@ from rich.console import Console
 from contracts.comparison import Arm
 from readout import words
 from readout.observed import INCIDENTS, Observed, Sample
-from readout.page import page
 from readout.readout import readout
 from readout.terminal import rendered
+from readout.web.page import page
 from readout.words import margins, unknowns
 from tests.readout.lakes import BEGIN
 

@@ -9,9 +9,9 @@ from contracts.durations import DAY
 from contracts.flags import load_contract
 from readout.lake import observe
 from readout.observed import Observed
-from sinks.commit import recover
-from sinks.contract_store import ContractStore, Release
-from sinks.retention import Keep, Retention
+from sinks.committing.commit import recover
+from sinks.committing.contract_store import ContractStore, Release
+from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
 from sinks.views import connect
 from tests.readout.lakes import BEGIN, FLAG, experiment, written

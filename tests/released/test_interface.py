@@ -21,7 +21,7 @@ from signals.backtest import backtest, read_history
 from signals.detectors import detectors_of
 from signals.explanation import explanation
 from signals.signal import Signal
-from sinks.tables import TABLES
+from sinks.formats.tables import TABLES
 from sinks.views import connect
 from tests.cli.signals.lakes import BEGIN, CONTRACT, MINUTE, written
 from tests.released.interface import assert_fields_kept, assert_kept

@@ -19,8 +19,8 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from cli.demo.broker import embedded_broker
-from sinks.manifest import SCHEMA_VERSION
+from operations.demo.broker import embedded_broker
+from sinks.committing.manifest import SCHEMA_VERSION
 from tests.releases.formats import formats
 from tests.releases.lakes import HERE, results
 from tests.releases.stream import FLAG, FLAG_LATER, Sent, rounds

@@ -3,10 +3,10 @@
 import pyarrow as pa
 from pydantic import BaseModel
 
-from sinks import manifest
-from sinks.archives import SCHEMAS
-from sinks.segments import RESIDUE, SEGMENT
-from sinks.tables import TABLES
+from sinks.committing import manifest
+from sinks.committing.archives import SCHEMAS
+from sinks.formats.segments import RESIDUE, SEGMENT
+from sinks.formats.tables import TABLES
 
 __all__ = ["formats"]
 

@@ -12,12 +12,12 @@ import pyarrow.parquet as pq
 
 from pipeline.write.checkpoint import Checkpointer
 from pipeline.write.unsaved import Unsaved
-from sinks.compaction import Compactor
-from sinks.contract_store import ContractStore
-from sinks.lineage import lineages
-from sinks.manifest import Manifest
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.lineage import lineages
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.compaction import Compactor
+from sinks.maintenance.takeover import take_over
 from sinks.storage import LocalStorage
-from sinks.takeover import take_over
 
 __all__ = ["HERE", "RELEASES", "Release", "results"]
 

@@ -7,7 +7,7 @@ import pytest
 
 from contracts.dead_letters import REASONS, DeadLetter
 from readout.observed import Observed, read_saved
-from sinks.manifest import SCHEMA_VERSION
+from sinks.committing.manifest import SCHEMA_VERSION
 from tests.releases.formats import formats
 from tests.releases.lakes import HERE
 

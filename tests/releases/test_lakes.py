@@ -10,11 +10,11 @@ import pandas as pd
 import polars as pl
 import pytest
 
-from cli.verify.audit import audit
-from sinks.lineage import Lineage
-from sinks.manifest import SCHEMA_VERSION
-from sinks.rewriting import steps
-from sinks.tables import FACTS
+from operations.audit.audit import audit
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import SCHEMA_VERSION
+from sinks.formats.tables import FACTS
+from sinks.maintenance.rewriting import steps
 from sinks.views import connect
 from tests.releases.lakes import RELEASES, Release
 

@@ -9,11 +9,11 @@ import pyarrow.compute as pc
 from contracts.columns import EVENT, KINDS
 from contracts.placement import murmur2_partition
 from contracts.records import TopicOffsets
-from sinks.arrays import Integers, times
-from sinks.lineage import Lineage, lineages
-from sinks.manifest import Manifest
-from sinks.parquet import Stamp
-from sinks.segments import hashed, write_segment
+from sinks.committing.lineage import Lineage, lineages
+from sinks.committing.manifest import Manifest
+from sinks.formats.arrays import Integers, times
+from sinks.formats.parquet import Stamp
+from sinks.formats.segments import hashed, write_segment
 from tests.memory_storage import MemoryStorage
 from tests.pipeline.lab import TOPICS, new_partition
 

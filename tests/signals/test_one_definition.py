@@ -14,9 +14,9 @@ from contracts.aggregates import AGGREGATES, traits
 from contracts.flags import Contract
 from signals.detector import Stretch
 from signals.detectors import detectors_of
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
+from sinks.query.unit_views import units_query
 from sinks.storage import LocalStorage
-from sinks.unit_views import units_query
 from sinks.views import connect
 from tests.pipeline.lab import FLAG, HOUR, NOON, Lab, contract, exposure, outcome
 

@@ -2,7 +2,7 @@
 
 from contracts.records import TopicOffsets
 from signals.evaluator import Progress
-from sinks.manifest import Manifest
+from sinks.committing.manifest import Manifest
 from tests.pipeline.lab import TOPICS, new_partition
 
 SECOND = 1_000_000

@@ -7,7 +7,7 @@ from pathlib import Path
 from signals.detectors import detectors_of
 from signals.severe_issue import severe_issues
 from signals.signal import Signal
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome

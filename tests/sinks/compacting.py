@@ -5,11 +5,11 @@ from collections.abc import Callable
 from functools import cache
 from uuid import uuid4
 
-from sinks.commit import MARKER, recover
-from sinks.compaction import Compactor
-from sinks.lineage import Lineage, open_lake
+from sinks.committing.commit import MARKER, recover
+from sinks.committing.lineage import Lineage, open_lake
+from sinks.formats.tables import TABLES
+from sinks.maintenance.compaction import Compactor
 from sinks.storage import Storage
-from sinks.tables import TABLES
 from tests.memory_storage import MemoryStorage
 from tests.pipeline.lab import NOON, Lab, exposure, outcome, unit_event
 

@@ -6,11 +6,11 @@ from typing import Any, Final
 import pyarrow as pa
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
-from sinks.manifest import Manifest, SegmentRef, TopicState
-from sinks.parquet import Stamp
-from sinks.segments import SEGMENT, hashed, write_segment
+from sinks.committing.manifest import Manifest, SegmentRef, TopicState
+from sinks.formats.parquet import Stamp
+from sinks.formats.segments import SEGMENT, hashed, write_segment
+from sinks.formats.tables import TABLES
 from sinks.storage import Storage
-from sinks.tables import TABLES
 
 __all__ = ["DAY", "HOUR", "NOON", "events", "manifest", "rows_of", "segment_of", "stamp", "table", "topic"]
 

@@ -4,10 +4,10 @@ import pyarrow as pa
 import pytest
 
 from contracts.errors import DamagedFile
-from sinks.archives import LISTED, archived, closes, removals, table_files
-from sinks.archives import ranges as ranges_of
-from sinks.manifest import ArchiveRef, Close, FileRef, Manifest, Range, Removal
-from sinks.parquet import write_parquet
+from sinks.committing.archives import LISTED, archived, closes, removals, table_files
+from sinks.committing.archives import ranges as ranges_of
+from sinks.committing.manifest import ArchiveRef, Close, FileRef, Manifest, Range, Removal
+from sinks.formats.parquet import write_parquet
 from tests.memory_storage import MemoryStorage
 from tests.sinks.rows import manifest, stamp, topic
 

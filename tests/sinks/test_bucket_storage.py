@@ -16,7 +16,7 @@ from obstore.exceptions import AlreadyExistsError, GenericError
 from obstore.store import MemoryStore
 
 from contracts.errors import SettingsError, StorageUnavailable
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
 from sinks.storage import StoredFile, bucket, file_cache, open_storage
 from sinks.storage.bucket_files import BucketFiles
 from sinks.storage.file_cache import IN_USE_S, FileCache

@@ -12,13 +12,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.errors import DamagedFile, Fenced
-from sinks.archives import LISTED, table_files
-from sinks.compaction import FEWEST, TARGET, decided_through, groups_to_merge
-from sinks.lineage import Lineage
-from sinks.manifest import LINGER, FileRef, Horizon
-from sinks.rewriting import steps
-from sinks.tables import ORDERS, TABLES
-from tests.cli.verify.auditing import audited
+from sinks.committing.archives import LISTED, table_files
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import LINGER, FileRef, Horizon
+from sinks.formats.tables import ORDERS, TABLES
+from sinks.maintenance.compaction import FEWEST, TARGET, decided_through, groups_to_merge
+from sinks.maintenance.rewriting import steps
+from tests.operations.audit.auditing import audited
 from tests.pipeline.lab import Lab
 from tests.sinks.compacting import Died, all_rows, assert_published, dying, lab_with_small_files
 from tests.sinks.rows import DAY, manifest

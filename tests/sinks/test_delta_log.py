@@ -12,13 +12,13 @@ import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 
-from cli.verify.audit import audit
 from contracts.durations import DAY
-from sinks.commit import recover
-from sinks.delta_log import LogChange, update_logs
-from sinks.retention import Keep, Retention
+from operations.audit.audit import audit
+from sinks.committing.commit import recover
+from sinks.formats.tables import TABLES
+from sinks.maintenance.delta_log import LogChange, update_logs
+from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import open_storage
-from sinks.tables import TABLES
 from sinks.views import reading
 from tests.pipeline.lab import NOON, Lab, outcome
 from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files

@@ -7,10 +7,10 @@ from contextlib import suppress
 
 import pytest
 
-from sinks.commit import recover
-from sinks.forgetting import Forgetter, RowsOfUnits
-from sinks.rewriting import steps
-from tests.cli.verify.auditing import audited, busy_lab, newest
+from sinks.committing.commit import recover
+from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
+from sinks.maintenance.rewriting import steps
+from tests.operations.audit.auditing import audited, busy_lab, newest
 from tests.pipeline.lab import Lab, Writer, exposure, outcome, unit_event
 from tests.sinks.compacting import Died, copy_lake, dying
 from tests.sinks.searching import files_with

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from contracts.errors import DamagedFile, Fenced, LakeError
-from sinks.lineage import LAKE_FILE, Lineage, lineages, newest_manifests, open_lake, read_lake
+from sinks.committing.lineage import LAKE_FILE, Lineage, lineages, newest_manifests, open_lake, read_lake
 from sinks.storage import LocalStorage, Storage
 from tests.memory_storage import MemoryStorage
 from tests.sinks.rows import manifest

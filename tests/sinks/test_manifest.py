@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.errors import DamagedFile, LakeError
-from sinks.manifest import (
+from sinks.committing.manifest import (
     SCHEMA_VERSION,
     ArchiveRef,
     Close,

@@ -7,10 +7,10 @@ from contextlib import suppress
 import pytest
 
 from contracts.durations import DAY
-from sinks.commit import recover
-from sinks.retention import Keep, Retention
-from sinks.rewriting import steps
-from tests.cli.verify.auditing import audited, busy_lab, newest
+from sinks.committing.commit import recover
+from sinks.maintenance.retention import Keep, Retention
+from sinks.maintenance.rewriting import steps
+from tests.operations.audit.auditing import audited, busy_lab, newest
 from tests.pipeline.lab import NOON, Lab, exposure, outcome
 from tests.sinks.compacting import Died, all_rows, copy_lake, dying
 from tests.sinks.searching import files_with

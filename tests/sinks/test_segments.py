@@ -3,7 +3,7 @@
 import pyarrow as pa
 
 from contracts.columns import utf8
-from sinks.segments import RESIDUE, hashed, in_memory, stored, write_residue, write_segment
+from sinks.formats.segments import RESIDUE, hashed, in_memory, stored, write_residue, write_segment
 from sinks.storage import Storage, StoredFile
 from tests.memory_storage import MemoryStorage
 from tests.sinks.rows import NOON, events, rows_of, segment_of, stamp

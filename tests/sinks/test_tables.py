@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.errors import StorageUnavailable
-from sinks.manifest import SCHEMA_VERSION, FileRef
-from sinks.parquet import read_parquet, write_parquet
-from sinks.tables import ORDERS, TABLES, UNJOINED, partition_by_day, stage_table
+from sinks.committing.manifest import SCHEMA_VERSION, FileRef
+from sinks.formats.parquet import read_parquet, write_parquet
+from sinks.formats.tables import ORDERS, TABLES, UNJOINED, partition_by_day, stage_table
 from tests.memory_storage import MemoryStorage
 from tests.sinks.rows import DAY, HOUR, NOON, rows_of, stamp, table
 

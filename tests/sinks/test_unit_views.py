@@ -10,8 +10,8 @@ import pytest
 
 from contracts.aggregates import AGGREGATES
 from contracts.flags import load_contract
-from sinks.contract_store import ContractStore, Release
-from sinks.lineage import open_lake
+from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
 from tests.pipeline.lab import Lab, exposure, outcome, unit_event

@@ -7,11 +7,11 @@ import pytest
 
 from contracts.errors import LakeError
 from signals.store import SignalStore
-from sinks import version_1
-from sinks.archives import SCHEMAS, table_files
-from sinks.contract_store import ContractStore, Release
-from sinks.manifest import ArchiveRef
-from sinks.parquet import write_parquet
+from sinks.committing.archives import SCHEMAS, table_files
+from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.manifest import ArchiveRef
+from sinks.formats import version_1
+from sinks.formats.parquet import write_parquet
 from tests.memory_storage import MemoryStorage
 from tests.pipeline.lab import FLAG
 from tests.signals.test_signal import SIGNAL

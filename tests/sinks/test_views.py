@@ -13,12 +13,12 @@ import pytest
 
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS
-from sinks.flag_views import view_name
-from sinks.lineage import Lineage, open_lake
-from sinks.manifest import FileRef
-from sinks.rewriting import after_removal
+from sinks.committing.lineage import Lineage, open_lake
+from sinks.committing.manifest import FileRef
+from sinks.formats.tables import TABLES, stage_table
+from sinks.maintenance.rewriting import after_removal
+from sinks.query.flag_views import view_name
 from sinks.storage import LocalStorage
-from sinks.tables import TABLES, stage_table
 from sinks.views import connect
 from tests.sinks.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
 

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from cli.console import Exit
-from cli.contracts.cli import check_files
+from cli.contracts import check_files
 from pipeline.flag_directory import texts_at
 from tests.cli.test_cli import Run, complaint
 from tests.contracts.records import EXAMPLE

@@ -5,8 +5,8 @@ from datetime import date
 
 import pytest
 
-from cli.contracts.cli import RuleFinding, check_files
-from cli.contracts.rules import RULES, secret_lines
+from cli.contracts import RuleFinding, check_files
+from contracts.checklist import RULES, secret_lines
 from tests.contracts.records import EXAMPLE
 
 DURING = date(2026, 6, 20)

@@ -13,8 +13,8 @@ import cli.query.cli
 from cli.query.cli import answer
 from contracts.errors import DamagedFile, EvidenceError
 from pipeline.settings import Settings
-from sinks.compaction import FEWEST
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
+from sinks.maintenance.compaction import FEWEST
 from sinks.storage import LocalStorage
 from sinks.views import TRIES, connect
 from tests.pipeline.lab import Lab, exposure

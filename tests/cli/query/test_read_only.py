@@ -8,10 +8,10 @@ import duckdb
 import pytest
 
 from cli.query.cli import answer
-from cli.query.read_only import check_read_only
 from contracts.errors import EvidenceError
 from pipeline.settings import Settings
-from sinks.lineage import open_lake
+from sinks.committing.lineage import open_lake
+from sinks.query.read_only import check_read_only
 from sinks.storage import LocalStorage
 
 WRITES: Final = [

@@ -4,9 +4,9 @@ import random
 from pathlib import Path
 from typing import Final
 
-from cli.demo.traffic import HarmName, Live, PlantedHarm
 from contracts.flags import Contract, load_contract
-from sinks.lineage import open_lake
+from operations.demo.traffic import HarmName, Live, PlantedHarm
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.contracts.records import EXAMPLE
 from tests.pipeline.lab import Lab

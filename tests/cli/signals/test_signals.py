@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import pytest
 
-from cli.demo.traffic import HarmName
-from cli.signals import words
+from operations.demo.traffic import HarmName
+from readout import signal_words as words
 from readout.lake import observe
-from readout.overview import overview
-from readout.page import page
 from readout.readout import readout
+from readout.web.overview import overview
+from readout.web.page import page
 from signals.backtest import History, backtest, latest_contract, read_history
 from signals.detectors import detectors_of
 from signals.explanation import explanation

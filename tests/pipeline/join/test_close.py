@@ -17,9 +17,9 @@ from contracts.columns import EVENT, KINDS, utf8
 from contracts.flags import ALLOWED_EARLINESS, Contract, load_contract
 from pipeline.join.close import DEAD_LETTERS
 from pipeline.join.open_events import PER_SOURCE, CloseInput
-from sinks import tables
-from sinks.manifest import Horizon
-from sinks.segments import SEGMENT, hashed, in_memory
+from sinks.committing.manifest import Horizon
+from sinks.formats import tables
+from sinks.formats.segments import SEGMENT, hashed, in_memory
 from tests.properties.chain import Chain as PartitionChain
 from tests.properties.chain import Closed, close_whole, published, source
 from tests.properties.comparing import differences

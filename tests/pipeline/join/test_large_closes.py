@@ -17,8 +17,8 @@ from contracts.columns import EVENT
 from contracts.errors import OutOfMemory
 from pipeline.join.close import MEMORY, close
 from pipeline.join.open_events import CloseInput, free_memory
-from sinks.manifest import Horizon
-from sinks.segments import in_memory
+from sinks.committing.manifest import Horizon
+from sinks.formats.segments import in_memory
 
 SECONDS = 20
 """Limit of CPU time: ten times the usual time, a tenth of the time of a quadratic algorithm."""

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from contracts.columns import EVENT, utf8
 from pipeline.join.fates import in_order
-from sinks.segments import in_memory
+from sinks.formats.segments import in_memory
 
 PREFIX = b"x" * 600  # longer than the part of a value that is compared at a time
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pipeline.join.windows import Timeline, Windows, opening
-from sinks.arrays import Integers
+from sinks.formats.arrays import Integers
 
 VARIATIONS = 3
 

@@ -23,7 +23,7 @@ from pipeline.read.continuity import (
 )
 from pipeline.settings import Settings
 from pipeline.write.checkpoint import first_manifest
-from sinks.manifest import NO_TOPIC_ID, Manifest
+from sinks.committing.manifest import NO_TOPIC_ID, Manifest
 from tests.brokers import ApacheKafka
 from tests.pipeline.lab import contract
 

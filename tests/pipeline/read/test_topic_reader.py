@@ -6,9 +6,9 @@ import pytest
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from cli.demo.broker import embedded_broker
 from contracts.errors import KafkaUnavailable, OffsetsLost
 from contracts.records import Record
+from operations.demo.broker import embedded_broker
 from pipeline.read.topic_reader import KafkaReader, OffsetSpan, TopicReader
 from pipeline.settings import Settings
 from tests.brokers import ApacheKafka

@@ -11,7 +11,7 @@ from pipeline.owned_partitions import TopicFetches
 from pipeline.telemetry.health import WorkerState
 from pipeline.telemetry.metrics import METRICS, Metrics
 from pipeline.write.unsaved import Unsaved
-from sinks.manifest import SegmentRef
+from sinks.committing.manifest import SegmentRef
 from tests.pipeline.lab import HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
 from tests.pipeline.telemetry.looks import MONO, SECOND, partition, worker
 from tests.signals.test_signal import SIGNAL

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.demo.broker import free_port
+from operations.demo.broker import free_port
 from pipeline.telemetry.health import DiskSpace, WorkerState
 from pipeline.telemetry.metrics import CONTENT_TYPE, Metrics
 from pipeline.telemetry.web import MOST_CONNECTIONS, WebServer, pages

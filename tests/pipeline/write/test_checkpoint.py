@@ -9,9 +9,9 @@ import pytest
 
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from pipeline.write.checkpoint import STEPS
-from sinks.archives import LISTED, archived
-from sinks.lineage import Lineage
-from sinks.manifest import LINGER, Close
+from sinks.committing.archives import LISTED, archived
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import LINGER, Close
 from tests.pipeline.lab import HOUR, Lab, exposure, outcome
 from tests.sinks.rows import stamp
 

@@ -8,8 +8,8 @@ import pytest
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from pipeline.write.staging import is_new, merge_plan, needed
-from sinks.manifest import SegmentRef
-from sinks.segments import RESIDUE, SEGMENT
+from sinks.committing.manifest import SegmentRef
+from sinks.formats.segments import RESIDUE, SEGMENT
 from tests.properties.chain import source
 
 FLAG = "f"

@@ -1,0 +1,217 @@
+"""`evidence contracts`: checks flag files, compares them, and prints JSON Schemas."""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from datetime import UTC, date, datetime
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import typer
+
+from cli.console import Exit, JsonOption, print_data_exactly, say
+from contracts.changes import EFFECTS, Change, ChangeEffect, changes
+from contracts.checklist import RULES, Severity, breaches, secret_lines
+from contracts.durations import DAY
+from contracts.errors import ContractError, KafkaError, SettingsError, UnreadableTable
+from contracts.flag_reader import read_flag_file
+from contracts.flags import Contract, ContractBook, Metric, contract_of
+from contracts.schemas import event_schema, flag_file_schema
+from contracts.text import safe
+from contracts.yaml_lines import read_yaml
+from pipeline.flag_directory import contracts_at, texts_at
+from pipeline.settings import Settings, load
+from signals.signal import Signal
+
+contracts_app = typer.Typer(
+    help="Check and compare flag files, print JSON Schemas.", no_args_is_help=True, add_completion=False
+)
+
+AsOf = Annotated[str | None, typer.Option("--as-of", metavar="DATE", help="Judge as of this day; default: today.")]
+
+_NAMES: Final[Mapping[ChangeEffect, str]] = {"breaking": "breaking", "epoch": "new epoch", "additive": "additive"}
+_MEANINGS: Final[Mapping[ChangeEffect, str]] = {
+    "breaking": ": events of services are refused, or names that queries use are gone",
+    "epoch": ": do not pool facts from before and after the change",
+}
+_SECRET: Final = "looks like a key, a token or a password; remove it, and replace it where it is used"  # noqa: S105 - a message
+_EPOCH: Final = date(1970, 1, 1)
+
+
+@dataclass(frozen=True, slots=True)
+class RuleFinding:
+    """A broken rule. `line` is 1-based, 0 where there is none; `field` is dotted, empty where there is none."""
+
+    rule: str
+    severity: Severity
+    file: str  # or topic
+    line: int
+    field: str
+    message: str
+
+
+@contracts_app.command("check")
+def check(
+    paths: Annotated[
+        list[Path] | None,
+        typer.Argument(help="Flag files, or directories of them; default: EVIDENCE_FLAGS.", show_default=False),
+    ] = None,
+    kafka: Annotated[bool, typer.Option("--kafka", help="Check the topics, too.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", help="Exit 1 for warnings, too.")] = False,
+    as_of: AsOf = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Check flag files before an experiment starts. Exits 1 for errors; docs/flag-files.md explains each rule."""
+    files = texts_at(paths or [load().flags])
+    findings, contracts = check_files(files, _day(as_of))
+    if any(part.table for contract in contracts for metric in contract.all_metrics for part in metric.parts):
+        findings += table_findings(contracts, load().lake)
+    unavailable: KafkaError | None = None
+    if kafka:
+        try:
+            findings += topic_findings(load(), contracts)
+        except KafkaError as error:
+            unavailable = error
+    say(json.dumps([asdict(each) for each in findings]) if as_json else _findings(findings, len(files)))
+    if unavailable is not None:
+        raise unavailable
+    if any(strict or each.severity == "error" for each in findings):
+        raise typer.Exit(Exit.WRONG)
+
+
+@contracts_app.command("diff")
+def diff(
+    old: Annotated[Path, typer.Argument(help="The old flag file, or a directory of them.")],
+    new: Annotated[Path, typer.Argument(help="The new one.")],
+    fail_on: Annotated[
+        Literal["epoch", "breaking"] | None, typer.Option(help="Exit 1 if a change has this effect, or a worse one.")
+    ] = None,
+    as_of: AsOf = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what changed, and whether it breaks something, begins a new epoch of facts, or has no effect."""
+    end_of_day = ((_day(as_of) - _EPOCH).days + 1) * DAY - 1
+    found = changes(contracts_at(old, may_be_empty=True), contracts_at(new, may_be_empty=True), end_of_day)
+    say(json.dumps([asdict(each) for each in found]) if as_json else _changes(found))
+    if fail_on is not None and any(EFFECTS.index(each.effect) >= EFFECTS.index(fail_on) for each in found):
+        raise typer.Exit(Exit.WRONG)
+
+
+@contracts_app.command("schema")
+def schema(
+    name: Annotated[
+        Literal["exposure", "outcome", "guardrail", "flag-file", "signal"], typer.Argument(help="What to describe.")
+    ],
+    any_flag: Annotated[bool, typer.Option("--any-flag", help="Accept events of any flag; read no flag file.")] = False,
+) -> None:
+    """Print the JSON Schema of an event, a flag file or a rollback signal.
+
+    Schemas of events accept the flags, experiments and variations of the flag files in EVIDENCE_FLAGS.
+    """
+    if name == "flag-file":
+        document = flag_file_schema()
+    elif name == "signal":
+        document = Signal.json_schema()
+    else:
+        document = event_schema(name, None if any_flag else contracts_at(load().flags))
+    print_data_exactly("ascii")
+    say(json.dumps(document, indent=2, ensure_ascii=False))
+
+
+def _changes(found: Sequence[Change]) -> str:
+    """Return a line for each change, safe for a terminal, and a count for each effect with its meaning."""
+    lines = [safe(f"{each.file}:{each.line}: {_NAMES[each.effect]}: {each.field}: {each.what}") for each in found]
+    for effect, name in _NAMES.items():
+        if count := sum(each.effect == effect for each in found):
+            lines.append(f"{count} {name}{_MEANINGS.get(effect, '')}")
+    return "\n".join(lines or ["no changes"])
+
+
+def _day(text: str | None) -> date:
+    if text is None:
+        return datetime.now(UTC).date()
+    try:
+        return date.fromisoformat(text)
+    except ValueError:
+        raise SettingsError(f"--as-of {text[:64]}: is not a date; write it as 2026-06-07") from None
+
+
+def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[list[RuleFinding], list[Contract]]:
+    """Return the findings in flag files, by file and line, and their contracts as far as they are valid.
+
+    `files` are texts by name, or why a file cannot be read.
+    """
+    findings: list[RuleFinding] = []
+    contracts: list[Contract] = []
+    for file, text in files.items():
+        if isinstance(text, ContractError):
+            findings.append(_invalid(text))
+            continue
+        findings += [_finding("secret", file, line, "", _SECRET) for line in secret_lines(text)]
+        try:
+            contract, found = _check(text, file, today)
+            findings += found
+            if contract is not None:
+                ContractBook([*contracts, contract])  # each flag and experiment has one file
+                contracts.append(contract)
+        except ContractError as error:
+            findings.append(_invalid(error))
+    return sorted(findings, key=lambda each: (each.file, each.line, each.severity, each.rule)), contracts
+
+
+def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFinding]:
+    """Yield the tables of metrics that cannot be read from here."""
+    from sinks.warehouse.rows import rows_of  # noqa: PLC0415 - loads DuckDB
+
+    for contract in contracts:
+        for metric in contract.all_metrics:
+            if not isinstance(metric, Metric) or metric.table is None:
+                continue
+            try:
+                next(rows_of(metric.table, metric.field, lake))
+            except UnreadableTable as error:
+                path = ("experiment", "metrics", metric.name, "table")
+                line = read_yaml(contract.text, contract.file).line(path)
+                yield _finding("table", contract.file, line, ".".join(path), f"cannot be read from here: {error}")
+
+
+def topic_findings(settings: Settings, contracts: Iterable[Contract]) -> Iterator[RuleFinding]:
+    """Yield what is wrong with the topics; raises KafkaError where the brokers do not answer."""
+    from pipeline.read.topics import check_topics  # noqa: PLC0415 - loads the Kafka client
+
+    for problem in check_topics(settings, contracts):
+        if problem.severity != "note":
+            yield RuleFinding("topics", problem.severity, problem.topic, 0, "", f"{problem.message}; {problem.remedy}")
+
+
+def _findings(findings: Sequence[RuleFinding], files: int) -> str:
+    """Return a line for each finding, safe for a terminal, and a summary."""
+    lines = []
+    for each in findings:
+        place = f"{each.file}:{each.line}" if each.line else each.file
+        field = f"{each.field}: " if each.field else ""
+        lines.append(safe(f"{place}: {each.severity}[{each.rule}]: {field}{each.message}"))
+    errors = sum(each.severity == "error" for each in findings)
+    counts = (files, "file"), (errors, "error"), (len(findings) - errors, "warning")
+    return "\n".join([*lines, ", ".join(f"{count} {name}{'' if count == 1 else 's'}" for count, name in counts)])
+
+
+def _check(text: str, file: str, today: date) -> tuple[Contract | None, list[RuleFinding]]:
+    """Check one file. Fields that are invalid are left out, and so is what the rules say about them."""
+    read = read_flag_file(text, file)
+    findings = [_invalid(error) for error in read.all_errors]
+    if read.document is None:
+        return None, findings
+    contract = contract_of(read.document, text, file)
+    for rule, path, message in breaches(contract, today):
+        if not read.is_affected(path):
+            findings.append(_finding(rule, file, read.yaml.line(path), ".".join(map(str, path)), message))
+    return contract, findings
+
+
+def _invalid(error: ContractError) -> RuleFinding:
+    return _finding("invalid", error.file, error.line, error.field, error.problem)
+
+
+def _finding(rule: str, file: str, line: int, field: str, message: str) -> RuleFinding:
+    return RuleFinding(rule, RULES[rule], file, line, field, message)

@@ -1,1 +1,0 @@
-"""`evidence contracts`: flag files checked, compared, and written for other tools."""

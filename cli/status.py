@@ -1,0 +1,143 @@
+"""The command `evidence status`, and its screen: whether all is well, and if not, what is wrong and what to type."""
+
+import json
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Annotated, Final
+
+import typer
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.table import Table
+from rich.text import Text
+
+from cli.console import Exit, JsonOption, print_table, say
+from contracts.errors import SettingsError
+from contracts.text import elapsed, safe, shortened
+from contracts.times import format_time
+from operations.status import Status, look
+from pipeline.clock import Clock
+from pipeline.settings import Settings, load
+
+_MOST_HARM: Final = 3
+
+_MOST_REFUSED: Final = 8
+"""Rows that are shown; `evidence dlq ls` has all of them."""
+
+
+def status(
+    watch: Annotated[bool, typer.Option("--watch", help="Refresh it on the whole terminal until Ctrl-C.")] = False,
+    seconds: Annotated[float, typer.Option(min=0.5, help="Seconds between refreshes.")] = 2.0,
+    as_json: JsonOption = False,
+) -> None:
+    """Show whether all is well, from the lake and the topics.
+
+    Exits 1 if something blocks the pipeline, or a release does harm.
+    """
+    if watch and (as_json or not sys.stdout.isatty()):
+        raise SettingsError("--watch needs a terminal; leave it out to see the status once")
+    settings = load()
+    if watch:
+        found = watched(settings, Console(), seconds)
+    else:
+        found = look(settings, Clock().now())
+        if as_json:
+            say(json.dumps({**asdict(found), "fine": found.fine}))
+        else:
+            print_table(screen(found))
+    if not found.reachable:
+        raise typer.Exit(Exit.UNREACHABLE)
+    if not found.fine:
+        raise typer.Exit(Exit.WRONG)
+
+
+def watched(
+    settings: Settings, console: Console, seconds: float, keep_running: Callable[[], bool] = lambda: True
+) -> Status:
+    """Show the status on the whole terminal until Ctrl-C; return the last one."""
+    found = look(settings, Clock().now())
+    with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as live:
+        live.update(screen(found), refresh=True)
+        while keep_running():
+            time.sleep(seconds)
+            found = look(settings, Clock().now())
+            live.update(screen(found), refresh=True)
+    return found
+
+
+def screen(status: Status) -> RenderableType:
+    """Return the status for a terminal, in less than 30 lines."""
+    parts: list[RenderableType] = [*_harm(status), _verdict(status)]
+    for problem in status.problems:
+        parts += [Text(), Text(problem.text), _fix(problem.fix)]
+    if status.refused:
+        parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refused(status)]
+        parts.append(Text.assemble(_fix("evidence dlq ls --since 1h"), ", for those not replayed yet"))
+    return Group(*parts, Text(), _progress(status))
+
+
+def _verdict(status: Status) -> Text:
+    if status.problems:
+        return Text("✗ Needs attention", "bold red")
+    if not any(each.checkpoint for each in status.partitions):
+        why = "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL\n"
+        return Text.assemble((why, "bold"), _fix("evidence worker"), ", if none runs")
+    count = len(status.partitions)
+    if status.harm:
+        return Text(f"The pipeline works: {count} of {count} partitions are healthy")
+    return Text(f"✓ {count} of {count} partitions are healthy", "bold green")
+
+
+def _harm(status: Status) -> Iterator[RenderableType]:
+    """Yield the rollback signals that continue."""
+    for each in status.harm[:_MOST_HARM]:
+        is_severe = each.severity == "severe"
+        title = ("✗ Harm continues  ", "bold red") if is_severe else ("! Telemetry is missing  ", "bold yellow")
+        yield Text.assemble(title, safe(each.flag))
+        yield Text(safe(each.summary))
+        yield Text.assemble(_fix(f"evidence signals {each.signal[:8]}"), f", for {elapsed(status.now - each.since)}\n")
+    if len(status.harm) > _MOST_HARM:
+        yield Text.assemble(f"{len(status.harm) - _MOST_HARM} more", _fix("evidence signals"), "\n")
+
+
+def _fix(command: str) -> Text:
+    return Text.assemble(("  → ", "dim"), (command, "bold"))
+
+
+def _refused(status: Status) -> Table:
+    table = Table.grid(padding=(0, 3, 0, 0))
+    table.add_column(justify="right")
+    table.add_column(overflow="fold")
+    for each in status.refused[:_MOST_REFUSED]:
+        flag = Text("no flag named", "dim") if each.flag is None else Text(safe(shortened(each.flag, 50)))
+        owner = Text("" if each.owner is None else f"owner {safe(each.owner)}", "dim")
+        table.add_row(f"  {each.records:,}", flag, each.reason, owner)
+    return table
+
+
+def _progress(status: Status) -> Table:
+    """Return how far the pipeline is; of times, that of the partition that is furthest behind."""
+    partitions = status.partitions
+    waiting = Counter[str]()
+    for each in partitions:
+        waiting.update(each.lag)
+    committed = max((each.committed_at for each in partitions if each.committed_at is not None), default=None)
+    closed = min((each.closed_through for each in partitions if each.closed_through is not None), default=None)
+    rows = {
+        "waiting": ", ".join(f"{count:,} {safe(topic)}" for topic, count in waiting.items()),
+        "last checkpoint": "" if committed is None else f"{elapsed(status.now - committed)} ago",
+        "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
+        "facts": f"{status.totals.get('facts', 0):,}",
+        "open events": f"{sum(each.open_events for each in partitions):,}",
+        "lake": f"{safe(status.lake)}, group {safe(status.group)}, brokers {safe(status.brokers)}",
+    }
+    table = Table.grid(padding=(0, 3, 0, 0))
+    table.add_column(style="dim")
+    for name, value in rows.items():
+        if value:
+            table.add_row(name, Text(value))
+    return table

@@ -1,1 +1,0 @@
-"""`evidence status`: `state` reads and judges the lake and the topics, `cli` shows the result."""

@@ -1,0 +1,113 @@
+"""The command `evidence unit`, and what it prints: the answer, a timeline with metric windows, and the metrics."""
+
+import sys
+import textwrap
+from collections.abc import Iterator
+from shutil import get_terminal_size
+from typing import Annotated, Final
+
+import msgspec
+import typer
+from rich import box
+from rich.console import Group, RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from cli.console import JsonOption, print_table, say, typed
+from contracts.text import safe
+from pipeline.settings import load
+from readout.format import address_of, label
+from readout.unit.result import PathOfUnit, UnderFlag
+from readout.unit.words import headline, metric_value, numbers, timeline
+
+_WIDTH: Final = 120  # columns of a line that goes to a file or a pipe
+_BESIDE: Final = 48  # columns of a timeline beside the details
+_NARROWEST: Final = 30
+_STYLES: Final = {"joined": "green", "by unit": "green", "open": "cyan", "unjoined": "yellow", "refused": "red"}
+_BELOW: Final = str.maketrans("┌└", "│ ")
+"""The brackets beside further lines of details."""
+
+
+def unit(
+    unit_id: Annotated[str, typer.Argument(metavar="ID", help="The unit, such as conv_98271.")],
+    as_json: JsonOption = False,
+) -> None:
+    """Show all records of a unit, what became of each, and whether the unit counts in the readout."""
+    from readout.unit.path import path_of  # noqa: PLC0415 - loads DuckDB
+
+    settings = load()
+    path = path_of(settings.lake, typed(unit_id))
+    if as_json:
+        say(msgspec.json.encode(path).decode())
+        return
+    width = get_terminal_size().columns if sys.stdout.isatty() else _WIDTH
+    print_table(rendered(path, width, settings.trace_url))
+
+
+def rendered(path: PathOfUnit, width: int, trace_url: str | None = None) -> RenderableType:
+    """Return what to print, for a terminal of this width; `trace_url` is the pattern for the address of a trace."""
+    return Group(*(part for each in path.flags for part in _under_flag(path.unit_id, each, width, trace_url)))
+
+
+def _under_flag(unit: str, under: UnderFlag, width: int, trace_url: str | None) -> Iterator[RenderableType]:
+    yield Text.assemble((safe(unit), "bold"), "  ", safe(under.flag_key or "no flag"), "\n")
+    yield Text(safe(headline(under)), "bold underline")
+    if under.counts_as is not None and under.why:
+        yield Text(safe(under.why))
+    yield Text()
+    yield _timeline(under, max(width - _BESIDE, _NARROWEST))
+    if under.metrics:
+        yield Text()
+        yield _metrics(under)
+    if any(record.trace_id for record in under.records):
+        yield Text()
+        yield from _traces(under, trace_url)
+    refused = [record for record in under.records if record.fate == "refused" and record.reason != "rerouted"]
+    if refused:
+        yield Text(f"\nWhat is wrong with a refused record: evidence dlq show {safe(refused[0].place)}", "dim")
+    yield Text()
+
+
+def _traces(under: UnderFlag, trace_url: str | None) -> Iterator[Text]:
+    """Yield each trace on a line that is never wrapped, so that terminals can open it."""
+    numbers_of: dict[str, list[str]] = {}
+    for number, record in enumerate(under.records, 1):
+        if record.trace_id is not None:
+            numbers_of.setdefault(record.trace_id, []).append(str(number))
+    for trace_id, found in numbers_of.items():
+        address = safe(address_of(trace_id, trace_url))
+        yield Text.assemble((f"trace of {', '.join(found)}  ", "dim"), address, no_wrap=True, overflow="ignore")
+
+
+def _timeline(under: UnderFlag, width: int) -> Table:
+    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
+    table.add_column("", justify="right", style="dim", no_wrap=True)
+    for name in ("time (UTC)", "", "record", "fate", ""):
+        table.add_column(name, no_wrap=True)
+    day = ""
+    for line in timeline(under):
+        date = f"{line.time.day:>2} {line.time:%b}"
+        time = Text.assemble((date if date != day else " " * len(date), "bold"), f" {line.time:%H:%M:%S}")
+        day = date
+        details = textwrap.wrap(safe(line.details), width)
+        table.add_row(
+            str(line.number or ""),
+            time,
+            "\n".join([line.brackets, *[line.brackets.translate(_BELOW)] * (len(details) - 1)]),
+            line.what,
+            Text(line.fate, _STYLES.get(line.fate, "")),
+            Text("\n".join(details)),
+            style="" if line.number else "dim",
+        )
+    return table
+
+
+def _metrics(under: UnderFlag) -> Table:
+    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    table.add_column("metric")
+    table.add_column("value", justify="right")
+    table.add_column("from record")
+    for metric in under.metrics:
+        style = "" if metric.value is not None else "dim" if metric.is_known else "cyan"
+        table.add_row(Text(safe(label(metric.name))), Text(metric_value(metric), style), numbers(under, metric))
+    return table

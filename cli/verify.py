@@ -1,0 +1,49 @@
+"""`evidence verify` on the command line."""
+
+import json
+import re
+from typing import Annotated, Final
+
+import typer
+
+from cli.console import Exit, JsonOption, say, shown_progress
+from contracts.errors import SettingsError
+from operations.audit.audit import audit
+from operations.audit.topics import Topics
+from pipeline.read.topic_reader import KafkaReader
+from pipeline.settings import Settings, load
+from sinks.storage import open_storage
+
+_START: Final = re.compile(r"(.+):(\d+):(\d+)", re.ASCII)
+
+
+def verify(
+    partition: Annotated[list[int] | None, typer.Option(min=0, help="Audit this partition; may be repeated.")] = None,
+    start: Annotated[
+        list[str] | None,
+        typer.Option("--from", metavar="TOPIC:PARTITION:OFFSET", help="Read from this offset on; may be repeated."),
+    ] = None,
+    lake_only: Annotated[bool, typer.Option("--lake-only", help="Run only the checks that need no Kafka.")] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Audit the lake: join the topics again with separate code, and compare. Exits 1 if anything is wrong."""
+    settings = load()
+    starts = dict(_start(settings, text) for text in start or ())
+    topics = None if lake_only else Topics(KafkaReader(settings), starts)
+    with shown_progress("offsets") as progress:
+        audited = audit(open_storage(settings.lake), topics, partitions=partition or None, progress=progress)
+    if as_json:
+        say(json.dumps(audited.as_json()))
+    else:
+        for line in audited.lines():
+            say(line)
+    if not audited.clean:
+        raise typer.Exit(Exit.WRONG)
+
+
+def _start(settings: Settings, text: str) -> tuple[tuple[str, int], int]:
+    match = _START.fullmatch(text)
+    if match is None or match[1] not in settings.topics:
+        topics = ", ".join(settings.topics)
+        raise SettingsError(f"--from {text}: give topic:partition:offset, with one of the topics {topics}")
+    return (match[1], int(match[2])), int(match[3])

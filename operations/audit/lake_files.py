@@ -1,0 +1,90 @@
+"""Reads each file of the lake, compares it with the manifest that names it, and stores its rows for the audit."""
+
+import re
+import zlib
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from io import BytesIO
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from contracts.columns import EVENT, utf8
+from operations.audit.report import Report
+from operations.audit.scratch import Scratch
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import FileRef, Manifest
+from sinks.formats.segments import RESIDUE, SEGMENT, stored
+from sinks.formats.tables import TABLES
+from sinks.storage import Storage, StoredFile
+
+_TABLE_FILE: Final = re.compile(r"tables/\w+/dt=\d{4}-\d\d-\d\d/p(\d{5,})-(\d{12})-[0-9a-f]+(\.\d+)?\.parquet")
+
+
+class FilesMoved(Exception):
+    """Workers have replaced a file since the manifest was read: read the partition again."""
+
+
+def store_files(storage: Storage, manifest: Manifest, files: Iterable[FileRef], rows: Scratch, report: Report) -> None:
+    """Store the rows of the table files, and those of segments in the table `segments`."""
+    schemas = {**TABLES, "segments": SEGMENT, "residue": RESIDUE}
+    named: list[tuple[str, StoredFile]] = [(file.table, file) for file in files]
+    named += [("segments", file) for file in manifest.segments] + [("residue", file) for file in manifest.residue]
+    for table, file in named:
+        report.count("files", "files")
+        data = _read(storage, manifest, file)
+        if data is None:
+            report.wrong("files", "missing", file.name)
+        elif (len(data), zlib.crc32(data)) != (file.size, file.crc32):
+            report.wrong("files", "changed", f"{file.name} ({len(data)} bytes, {file.size} when written)")
+        elif not _has_columns(file, data, schemas[table]):
+            report.wrong("files", "with other columns", file.name)
+        elif table in TABLES:
+            rows.add_file(table, file.name.rpartition("/")[2], data)
+        elif table == "segments":
+            for events in stored(file, pa.BufferReader(data)).tables(EVENT.names):
+                rows.add_table(table, events)
+
+
+def _has_columns(file: StoredFile, data: bytes, schema: pa.Schema) -> bool:
+    """Return whether a file has columns of the schema, of which files of earlier versions lack some."""
+    found = pa.ipc.open_file(data).schema if file.name.endswith(".arrow") else pq.read_schema(BytesIO(data))
+    own = pa.schema([field for field in schema if field.name in found.names])
+    return utf8(found).equals(utf8(own))  # type: ignore[no-any-return]
+
+
+def _read(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:
+    """Return the content; a table file is where it was staged until its worker has published it."""
+    staged = getattr(file, "staged", None)
+    for name in (file.name, staged, file.name):
+        try:
+            return storage.read(name or file.name)
+        except FileNotFoundError:
+            continue
+    if Lineage(storage, manifest.partition).seqs()[-1] > manifest.seq:
+        raise FilesMoved(file.name)
+    return None
+
+
+def find_foreign_files(
+    storage: Storage,
+    tables: Iterable[str],
+    manifests: Mapping[int, tuple[int, AbstractSet[str]]],
+    others: AbstractSet[int],
+    report: Report,
+) -> None:
+    """Look for files in the tables that no manifest names, but queries read.
+
+    `tables` were listed before the manifests were read. `manifests` has the number of each partition's manifest and the
+    files that it names; later files are not judged, nor are those of the partitions `others`.
+    """
+    for name in tables:
+        if "/_delta_log/" in name:  # of `evidence export delta`
+            continue
+        report.count("foreign files", "table files")
+        match = _TABLE_FILE.fullmatch(name)
+        partition, seq = (int(match[1]), int(match[2])) if match else (-1, 0)
+        newest, named = manifests.get(partition, (seq, frozenset()))
+        if partition not in others and seq <= newest and name not in named and storage.exists(name):
+            report.wrong("foreign files", "in a table", name)

@@ -1,0 +1,115 @@
+"""Checks that count and compare offsets, in SQL: see offsets.sql."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import fields
+from importlib.resources import files
+from typing import Final
+
+import pyarrow as pa
+
+from contracts.columns import EVENT, utf8
+from contracts.dead_letters import ORIGIN_HEADER
+from contracts.records import Record
+from operations.audit.report import Report
+from operations.audit.rows import AuditedEvent
+from operations.audit.scratch import Scratch
+from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from sinks.committing.manifest import Manifest
+from sinks.formats.tables import TABLES, UNIT_EVENTS
+
+VIEWS: Final = (files("operations.audit") / "offsets.sql").read_text(encoding="utf-8")
+"""The views that the checks read, in SQL."""
+
+_TEXT, _NUMBER = pa.string(), pa.int64()
+_RANGES: Final = pa.schema({"topic": _TEXT, "first_offset": _NUMBER, "next_offset": _NUMBER})
+_RECORD: Final = {"topic": _TEXT, "offset": _NUMBER, "reason": _TEXT, "digest": _NUMBER}
+
+SCHEMAS: Final = {
+    **TABLES,
+    "segments": utf8(EVENT),
+    "topics": pa.schema({"topic": _TEXT} | dict.fromkeys(("first_offset", "next_offset", "closed_offset"), _NUMBER)),
+    "starts": pa.schema({"topic": _TEXT, "start_offset": _NUMBER, "has_letters": pa.bool_()}),
+    "undelivered": _RANGES,
+    "removed": _RANGES,
+    "horizons": pa.schema({"flag_key": _TEXT, "decided_through": _NUMBER}),
+    "records": pa.schema([utf8(EVENT).field(each.name) for each in fields(AuditedEvent)]),
+    "unit_records": pa.schema([utf8(EVENT).field(name) for name in UNIT_EVENTS.names if name in EVENT.names]),
+    "read": pa.schema(_RECORD | {"has_other_form": pa.bool_()}),
+    "letters": pa.schema(_RECORD),
+}
+"""The tables that the audit of a partition stores."""
+
+
+def compare_offsets(check: str, rows: Scratch, partition: int, report: Report) -> None:
+    """Do a check that compares offsets: there is a view for each."""
+    view = f"check_{check.replace(' ', '_')}"
+    query = f'SELECT topic, fault, sum(offsets), min("offset") FROM {view} GROUP BY ALL ORDER BY ALL'  # noqa: S608 - a name of ours
+    for topic, fault, count, first in rows.rows(query):
+        if fault is None:
+            report.count(check, "compared", int(count))
+        else:
+            report.wrong(check, fault, f"{topic} [{partition}] offset {first}", int(count))
+
+
+def compare_totals(rows: Scratch, manifest: Manifest, report: Report) -> None:
+    """Compare the running totals of the manifest with the rows of the tables."""
+    counted = dict(rows.rows("FROM totals"))
+    for fate in sorted({*counted, *manifest.totals}):
+        total, found = manifest.totals.get(fate, 0), int(counted.get(fate, 0))
+        report.count("totals", "totals")
+        if total != found:
+            example = f"partition {manifest.partition}: {fate} is {total:,}, the tables have {found:,}"
+            report.wrong("totals", "different", example)
+
+
+class ReroutedRecords:
+    """The rerouted records of all partitions, and the copies in the partitions of their units."""
+
+    SCHEMAS: Final = dict.fromkeys(("rerouted", "copied"), pa.schema({"origin": _TEXT}))
+    """The tables that it needs. An origin is the place of a rerouted record: `topic/partition/offset`."""
+
+    def __init__(self, rows: Scratch) -> None:
+        """Start with none; `rows` has the tables of `SCHEMAS`."""
+        self._rows = rows
+        self._ends: dict[tuple[str, int], int] = {}  # by topic and partition: the first offset that was not read
+        self._cut: set[str] = set()  # topics whose earliest records were not read
+
+    def find(self, records: Sequence[Record]) -> None:
+        """Look for copies among records."""
+        if origins := [(origin,) for origin in _origins(records)]:
+            self._rows.add("copied", origins)
+
+    def expect(self, manifest: Manifest, rows: Scratch) -> None:
+        """Expect copies of the records that a partition has rerouted; `rows` are its tables."""
+        self._ends |= {(topic.name, manifest.partition): topic.next_offset for topic in manifest.topics.values()}
+        rerouted = rows.rows(
+            f"SELECT concat_ws('/', topic, {manifest.partition}, \"offset\") FROM refused JOIN starts USING (topic) "  # noqa: S608 - a number
+            "WHERE reason = 'rerouted' AND \"offset\" >= start_offset"
+        )
+        cut = "SELECT topic FROM topics JOIN starts USING (topic) WHERE start_offset > first_offset"
+        self._cut |= {topic for (topic,) in rows.rows(cut)}
+        self._rows.add("rerouted", rerouted)
+
+    def compare(self, reader: TopicReader, report: Report) -> None:
+        """Look for rerouted records without a copy, once all partitions are read."""
+        self._rows.define()
+        report.count("copies", "compared", self._rows.rows("SELECT count(*) FROM rerouted")[0][0])
+        missing = {origin for (origin,) in self._rows.rows("FROM rerouted ANTI JOIN copied USING (origin)")}
+        if missing:  # a copy may be newer than what its partition had read
+            spans = {
+                (topic, partition): OffsetSpan(first, reader.spans(topic)[partition].end)
+                for (topic, partition), first in self._ends.items()
+            }
+            for _, _, records in reader.read(spans):
+                missing.difference_update(_origins(records))
+        for topic, partition, offset in (origin.rsplit("/", 2) for origin in sorted(missing)):
+            if topic not in self._cut:
+                report.wrong("copies", "missing", f"{topic} [{partition}] offset {offset}")
+
+
+def _origins(records: Sequence[Record]) -> Iterator[str]:
+    """Yield the origins of rerouted copies."""
+    for record in records:
+        for name, value in record.headers:
+            if name == ORIGIN_HEADER and value is not None:
+                yield value.decode(errors="replace")

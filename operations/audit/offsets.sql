@@ -1,0 +1,186 @@
+-- Checks that compare offsets: a view check_… for each.
+--
+-- A row of them is an offset (or so many `offsets` from `offset` on) with its `fault`, NULL if it is right. The tables
+-- events, unjoined, refused, unit_events and segments come from the lake; topics, undelivered, removed and horizons from
+-- the manifest; read has every record of the topics, with the reason to refuse it, unit_records those that name their
+-- unit alone, and letters the dead letters.
+
+-- A row is a range of offsets whose records have a fate, or whose rows were removed, or that have no record.
+CREATE VIEW fates AS
+SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM events
+UNION ALL SELECT topic, "offset", "offset" + 1 FROM unjoined
+UNION ALL SELECT topic, "offset", "offset" + 1 FROM refused
+UNION ALL SELECT topic, "offset", "offset" + 1 FROM unit_events
+UNION ALL SELECT topic, first_offset, next_offset FROM removed
+UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
+
+-- A row is a record whose rows were removed on purpose.
+CREATE MACRO removed_from(records) AS TABLE
+SELECT records.*
+FROM query_table(records) AS records
+    ASOF JOIN removed ON records.topic = removed.topic AND records."offset" >= removed.first_offset
+WHERE records."offset" < removed.next_offset;
+
+-- Facts of a forgotten unit may stay under another ID; see sinks/maintenance/forgetting.py.
+CREATE MACRO is_renamed(unit_id) AS starts_with(unit_id, 'forgotten-') AND length(unit_id) = 42;
+
+CREATE VIEW renamed AS
+SELECT topic, "offset" FROM events WHERE is_renamed(unit_id)
+UNION ALL SELECT topic, "offset" FROM unjoined WHERE is_renamed(unit_id)
+UNION ALL SELECT topic, "offset" FROM unit_events WHERE is_renamed(unit_id);
+
+-- A row is a unit of which rows were removed or renamed, so that its other rows do not follow from the topics.
+CREATE VIEW removed_units AS
+SELECT flag_key, unit_id FROM removed_from('records')
+UNION
+SELECT flag_key, unit_id FROM records SEMI JOIN renamed USING (topic, "offset")
+UNION
+SELECT flag_key, unit_id FROM facts WHERE is_renamed(unit_id)
+UNION
+SELECT flag_key, unit_id FROM unjoined WHERE is_renamed(unit_id);
+
+-- A row is an event in segments that waits for its fate. Segments also keep events that were decided since.
+CREATE VIEW waiting AS
+SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset, count(*) AS times
+FROM segments
+    JOIN topics USING (topic)
+    LEFT JOIN horizons USING (flag_key)
+    ANTI JOIN fates ON segments.topic = fates.topic AND segments."offset" = fates.first_offset
+WHERE "offset" >= closed_offset OR epoch_us(event_time) > coalesce(decided_through, 0)
+GROUP BY ALL;
+
+CREATE VIEW accounted AS
+SELECT * FROM fates UNION ALL SELECT topic, first_offset, next_offset FROM waiting;
+
+CREATE VIEW delivered AS
+SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM read
+UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
+
+-- The offsets that the audit has read: from starts on.
+CREATE VIEW audited AS SELECT topic, start_offset AS first_offset, next_offset FROM topics JOIN starts USING (topic);
+
+-- A row is a range of offsets within `bounds` that none of the `ranges` covers, or more than one.
+CREATE MACRO miscounted(ranges, bounds) AS TABLE
+WITH bounded AS (
+    SELECT
+        topic,
+        greatest(ranges.first_offset, bounds.first_offset) AS first_offset,
+        least(ranges.next_offset, bounds.next_offset) AS next_offset
+    FROM query_table(ranges) AS ranges JOIN query_table(bounds) AS bounds USING (topic)
+    UNION ALL SELECT topic, first_offset, first_offset FROM query_table(bounds)
+    UNION ALL SELECT topic, next_offset, next_offset FROM query_table(bounds)
+),
+covered AS (
+    SELECT *, max(next_offset) OVER earlier AS reached
+    FROM bounded
+    WHERE first_offset <= next_offset
+    WINDOW earlier AS (
+        PARTITION BY topic ORDER BY first_offset, next_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+    )
+)
+SELECT
+    topic,
+    least(first_offset, reached) AS "offset",
+    if(first_offset > reached, first_offset, least(next_offset, reached)) - "offset" AS offsets,
+    first_offset > reached AS is_missing
+FROM covered
+WHERE first_offset <> reached AND offsets > 0;
+
+CREATE VIEW check_account AS
+SELECT topic, first_offset AS "offset", next_offset - first_offset AS offsets, NULL AS fault FROM topics
+UNION ALL
+SELECT topic, "offset", offsets, if(is_missing, 'without a fate', 'with two fates') AS fault
+FROM miscounted('accounted', 'topics')
+UNION ALL
+SELECT topic, first_offset, 1, 'twice in segments' FROM waiting WHERE times > 1
+UNION ALL
+SELECT topic, fates.first_offset, 1, 'with a fate but never read'
+FROM fates LEFT JOIN topics USING (topic)
+WHERE (fates.first_offset BETWEEN topics.first_offset AND topics.next_offset - 1) IS NOT TRUE;
+
+CREATE VIEW check_input AS
+SELECT topic, first_offset AS "offset", next_offset - first_offset AS offsets, NULL AS fault FROM audited
+UNION ALL
+SELECT topic, "offset", offsets, if(is_missing, 'gone from the topic', 'in the topic but passed over') AS fault
+FROM miscounted('delivered', 'audited');
+
+-- Some reasons depend on settings, the clock or the flag files of that time, and are not checked.
+CREATE VIEW check_refused AS
+SELECT
+    topic,
+    "offset",
+    1 AS offsets,
+    CASE
+        WHEN refused.reason = read.reason THEN NULL
+        WHEN refused.reason IS NULL THEN 'not refused as ' || read.reason
+        WHEN read.topic IS NULL THEN 'without a record'
+        WHEN refused.reason IN ('too_large', 'future_timestamp', 'internal', 'unknown_flag', 'unknown_variation') THEN NULL
+        WHEN refused.reason = 'misplaced' AND read.reason = 'rerouted' THEN NULL
+        -- Earlier versions read fewer forms of a value, and refused such events before they looked at the names.
+        WHEN refused.reason IN ('schema_violation', 'not_json')
+            AND (read.has_other_form OR read.reason IN ('unknown_flag', 'unknown_variation')) THEN NULL
+        ELSE refused.reason || ' instead of ' || coalesce(read.reason, 'accepted')
+    END AS fault
+FROM refused
+    FULL JOIN (FROM read ANTI JOIN removed_from('read') USING (topic, "offset")) AS read USING (topic, "offset")
+    JOIN starts USING (topic)
+WHERE (refused.reason IS NOT NULL OR read.reason IS NOT NULL) AND "offset" >= start_offset;
+
+CREATE MACRO contents(events) AS TABLE
+SELECT
+    topic,
+    "offset",
+    row(
+        unit_id, kind, event, event_time, event_id, guardrail, severity, confirmed, record_time,
+        list_sort(map_entries("values")), list_sort(map_entries(attributes))
+    ) AS content
+FROM query_table(events);
+
+CREATE VIEW check_unit_events AS
+WITH sent AS (
+    FROM contents('unit_records')
+        ANTI JOIN refused USING (topic, "offset")
+        ANTI JOIN removed_from('unit_records') USING (topic, "offset")
+        ANTI JOIN renamed USING (topic, "offset")
+),
+kept AS (
+    FROM contents('unit_events') ANTI JOIN renamed USING (topic, "offset")
+)
+SELECT
+    topic,
+    "offset",
+    1 AS offsets,
+    CASE
+        WHEN kept.content IS NULL THEN 'missing'
+        WHEN sent.content IS NULL THEN 'extra'
+        WHEN sent.content IS DISTINCT FROM kept.content THEN 'different'
+    END AS fault
+FROM sent FULL JOIN kept USING (topic, "offset") JOIN starts USING (topic)
+WHERE "offset" >= start_offset;
+
+-- A row is a record that must have a dead letter. The same one may be sent more than once.
+CREATE VIEW check_dead_letters AS
+WITH owed AS (
+    SELECT topic, "offset", reason FROM refused WHERE reason <> 'rerouted'
+    UNION ALL SELECT topic, "offset", reason FROM unjoined WHERE reason IN ('late', 'no_exposure')
+)
+SELECT
+    topic,
+    "offset",
+    1 AS offsets,
+    CASE
+        WHEN count(letters.reason) = 0 AND bool_and(has_letters) THEN 'missing (' || owed.reason || ')'
+        WHEN NOT bool_or(coalesce(letters.digest = read.digest, true)) THEN 'with other content than the record'
+    END AS fault
+FROM owed LEFT JOIN letters USING (topic, "offset", reason) LEFT JOIN read USING (topic, "offset") JOIN starts USING (topic)
+GROUP BY topic, "offset", owed.reason;
+
+-- A row is a fate and how many offsets have it, as the manifest counts them.
+CREATE VIEW totals AS
+SELECT 'facts' AS fate, count(*) AS total FROM facts
+UNION ALL SELECT 'joined', count(*) FROM events
+UNION ALL SELECT 'by_unit', count(*) FROM unit_events
+UNION ALL SELECT 'undelivered', coalesce(sum(next_offset - first_offset), 0) FROM undelivered
+UNION ALL SELECT 'removed', coalesce(sum(next_offset - first_offset), 0) FROM removed
+UNION ALL SELECT 'unjoined.' || reason, count(*) FROM unjoined GROUP BY reason
+UNION ALL SELECT 'refused.' || reason, count(*) FROM refused GROUP BY reason;

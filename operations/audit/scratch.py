@@ -1,0 +1,88 @@
+"""Temporary tables on disk, queried with DuckDB, so that a partition of any size is audited in little memory."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import repeat
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from sinks.formats import version_1
+from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
+
+_MEMORY_LIMIT: Final = "1GB"  # of DuckDB, which sorts and joins larger tables on disk
+_ROWS_AT_ONCE: Final = 2_048
+
+
+class Scratch:
+    """Tables in a temporary directory: first all rows are added, then they are queried. Close it to delete them."""
+
+    def __init__(self, schemas: Mapping[str, pa.Schema], parent: Path | None = None) -> None:
+        """Create an empty table for each schema, in a new directory in `parent` (default: the system's)."""
+        self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent)
+        self._directory = Path(self._temporary.name)
+        self._files = 0
+        self._database = duckdb.connect(config={"memory_limit": _MEMORY_LIMIT, "temp_directory": self._temporary.name})
+        self._writers = {table: self._writer(table, schema) for table, schema in schemas.items()}
+
+    def close(self) -> None:
+        for writer in self._writers.values():
+            writer.close()
+        self._database.close()
+        self._temporary.cleanup()
+
+    def add(self, table: str, rows: Sequence[tuple[object, ...]]) -> None:
+        """Add rows to a table, as tuples in the order of its columns."""
+        writer = self._writers[table]
+        columns = zip(*rows, strict=True) if rows else repeat((), len(writer.schema))
+        arrays = [pa.array(column, field.type) for column, field in zip(columns, writer.schema, strict=True)]
+        writer.write_table(pa.table(arrays, schema=writer.schema))
+
+    def add_table(self, table: str, rows: pa.Table) -> None:
+        """Add rows that have at least the columns of the table."""
+        writer = self._writers[table]
+        writer.write_table(rows.select(writer.schema.names).cast(writer.schema))
+
+    def add_file(self, table: str, name: str, data: bytes) -> None:
+        """Add the rows of a Parquet file of the lake to its table."""
+        self._new_file(table, f"-{name}").write_bytes(data)
+
+    def define(self, sql: str = "") -> None:
+        """Finish the tables, and define views on them in SQL; no rows can be added afterwards."""
+        for table, writer in self._writers.items():
+            writer.close()
+            self._database.execute(f"CREATE VIEW {table} AS {no_rows(writer.schema)}")
+        self._database.execute(sql)  # each view opens all files below it, so there are none yet
+        for table, writer in self._writers.items():
+            files = literal(str(self._directory / table / "*.parquet"))
+            rows = selected(writer.schema, version_1.MISSING.get(table, {}))
+            query = f"SELECT {rows} FROM {parquet_rows(files, writer.schema)}"  # noqa: S608 - names from above
+            self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
+
+    def rows(self, sql: str) -> list[tuple[Any, ...]]:
+        """Return the rows of a query, few enough for memory."""
+        return self._database.execute(sql).fetchall()  # type: ignore[no-any-return]
+
+    def ordered(self, sql: str) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a query with ORDER BY, some thousand at a time; any number of them may be read at once.
+
+        They go through a file: DuckDB keeps as much memory as it may for each result that is not read to its end.
+        """
+        result = self._database.sql(sql).to_arrow_reader(_ROWS_AT_ONCE)
+        file = self._directory / f"{self._files}.ordered"
+        self._files += 1
+        with pq.ParquetWriter(file, result.schema, compression="lz4", write_statistics=False) as writer:
+            for batch in result:
+                writer.write_batch(batch)
+        yield from pq.ParquetFile(file).iter_batches(_ROWS_AT_ONCE)
+
+    def _writer(self, table: str, schema: pa.Schema) -> pq.ParquetWriter:
+        (self._directory / table).mkdir()
+        return pq.ParquetWriter(self._new_file(table), schema, compression="lz4", write_statistics=False)
+
+    def _new_file(self, table: str, name: str = ".parquet") -> Path:
+        self._files += 1
+        return self._directory / table / f"{self._files}{name}"

@@ -1,0 +1,1 @@
+"""Reads, corrects and replays dead letters."""

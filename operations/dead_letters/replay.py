@@ -1,0 +1,246 @@
+"""Publishes the records of dead letters again, each once, and keeps in the lake what was done with them.
+
+Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the brokers have acknowledged it
+(`replays/<n>.done.json`). If a replay dies in between, the next one searches the topics from where they ended when the
+batch began: each record that was sent again names its dead letter in a header.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from typing import Any, Final, Literal, NamedTuple
+
+import msgspec
+from rich.table import Table
+from rich.text import Text
+
+from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
+from contracts.errors import DamagedFile, EvidenceError
+from contracts.text import safe, shortened
+from operations.dead_letters.decisions import DONE, MEANINGS, Code, ReplayDecision, replay_headers
+from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.write.producer import Outbox, OutgoingRecord
+from sinks.storage import Storage
+
+Ends = Mapping[str, Mapping[int, int]]
+"""The next offset of each partition, by topic."""
+
+_BATCH: Final = 10_000  # letters; each batch takes one query of the lake
+_BATCH_BYTES: Final = 64 << 20
+_ACK_TIMEOUT_S: Final = 30.0  # for the brokers to acknowledge a batch
+_MOST_GROUPS: Final = 100  # problems quote names, and records can hold any number of them
+_LONGEST_PROBLEM: Final = 200  # characters
+
+_BEGUN: Final = ".begun.json"
+_DONE: Final = ".done.json"
+
+LedgerAction = Literal["replay", "dismiss", "restore"]
+
+
+class _Batch(msgspec.Struct, omit_defaults=True):
+    """What a file of the ledger says; one for a batch that is done has letters alone."""
+
+    letters: list[str]
+    ends: dict[str, dict[int, int]] | None = None
+    """Earlier versions need it where a batch begins, even if it is empty."""
+    replay: str = ""
+    """The ID of the replay: of two that begin at once, only one can create the file."""
+    action: LedgerAction = "replay"
+    at: int = 0  # µs; 0 if an earlier version wrote it
+    changed: dict[str, Any] = {}
+    """What the replay corrected, see `Correction.as_json`."""
+
+
+class LedgerEntry(NamedTuple):
+    """What one batch did."""
+
+    at: int
+    action: LedgerAction
+    letters: int
+    changed: Mapping[str, Any]
+
+
+class ReplayLedger:
+    """The letters that were sent or dismissed, each named by the place of its record. For one replay at a time."""
+
+    def __init__(self, storage: Storage, replay: str) -> None:
+        """Read nothing yet; `replay` is an ID that no other replay has."""
+        self.dismissed = set[str]()
+        """The letters that nobody will repair, once `sent` has read the ledger."""
+        self.entries: list[LedgerEntry] = []
+        """The batches, oldest first, once `sent` has read the ledger."""
+        self._storage = storage
+        self._replay = replay
+        self._number = 0
+
+    def sent(self, find: Callable[[Ends], AbstractSet[str]], *, settle: bool) -> set[str]:
+        """Return all letters that were ever sent.
+
+        `find` searches topics from the given offsets on for records that were sent again; `settle` keeps what it found.
+        DamagedFile if a file is not as it was written.
+        """
+        names, sent = self._storage.list("replays"), set[str]()
+        for name in names:
+            if not name.endswith(_BEGUN):
+                continue
+            done = name.removesuffix(_BEGUN) + _DONE
+            self._number = int(name.removesuffix(_BEGUN).rpartition("/")[2])
+            begun = self._read(name)
+            if done in names:
+                letters = set(self._read(done).letters)
+            else:
+                letters = set(begun.letters)
+                letters &= find(begun.ends or {}) if letters else letters
+                if settle:
+                    self.finish(letters)
+            self.entries.append(LedgerEntry(begun.at, begun.action, len(letters), begun.changed))
+            match begun.action:
+                case "replay":
+                    sent |= letters
+                case "dismiss":
+                    self.dismissed |= letters
+                case "restore":
+                    self.dismissed -= letters
+        return sent
+
+    def begin(self, letters: Iterable[str], ends: Ends, at: int = 0, changed: Mapping[str, Any] | None = None) -> None:
+        """Record that these letters are about to be sent, at a time in µs, and what was changed in them."""
+        offsets = {topic: dict(each) for topic, each in ends.items()}
+        self._number += 1
+        self._write(_BEGUN, _Batch([*letters], offsets, self._replay, at=at, changed=dict(changed or {})))
+
+    def finish(self, letters: Iterable[str]) -> None:
+        """Record which letters of the batch have arrived."""
+        self._write(_DONE, _Batch(sorted(letters)))
+
+    def dismiss(self, letters: Iterable[str], at: int, *, undo: bool = False) -> None:
+        """Record that nobody will repair these letters, or that somebody may after all."""
+        self._number += 1
+        self._write(_BEGUN, _Batch([], {}, self._replay, "restore" if undo else "dismiss", at))
+        self.finish(letters)
+
+    def _write(self, step: str, content: _Batch) -> None:
+        if not self._storage.create_once(f"replays/{self._number:09d}{step}", msgspec.json.encode(content)):
+            raise EvidenceError("another replay is running on this lake; run this again when it has ended")
+
+    def _read(self, name: str) -> _Batch:
+        try:
+            return msgspec.json.decode(self._storage.read(name), type=_Batch)
+        except msgspec.DecodeError:
+            raise DamagedFile(
+                f"{name} was changed after it was written; restore it from a backup of the lake"
+            ) from None
+
+
+class Summary:
+    """What a replay did with the letters, or would do."""
+
+    def __init__(self) -> None:
+        self.letters = Counter[tuple[Code, str]]()
+        """By decision and problem."""
+        self._examples: dict[tuple[Code, str], str] = {}
+
+    def add(self, letter: DeadLetter, decision: ReplayDecision) -> None:
+        key = decision.code, decision.problem
+        if key not in self.letters and len(self.letters) >= _MOST_GROUPS:
+            key = decision.code, "other problems"
+        self.letters[key] += 1
+        self._examples.setdefault(key, letter.origin)
+
+    @property
+    def is_left(self) -> bool:
+        """Whether some letters were not sent and are not in a fact either."""
+        return any(code not in DONE for code, _ in self.letters)
+
+    def as_json(self, *, dry_run: bool) -> dict[str, Any]:
+        order = [*MEANINGS]
+        return {
+            "dry_run": dry_run,
+            "sent": 0 if dry_run else sum(count for (code, _), count in self.letters.items() if code == "send"),
+            "decisions": [
+                {"decision": code, "problem": problem, "letters": count, "example": self._examples[code, problem]}
+                for (code, problem), count in sorted(
+                    self.letters.items(), key=lambda each: (order.index(each[0][0]), -each[1])
+                )
+            ],
+        }
+
+    def as_table(self, *, dry_run: bool) -> Table:
+        """Return a row for each decision and problem, for a terminal."""
+        table = Table(box=None, pad_edge=False, header_style="dim", padding=(0, 2, 0, 0))
+        table.add_column("letters", justify="right", no_wrap=True)
+        table.add_column("", no_wrap=True)
+        table.add_column("why")
+        table.add_column("example", no_wrap=True)
+        for each in self.as_json(dry_run=dry_run)["decisions"]:
+            code, problem = each["decision"], each["problem"]
+            done = {"send": "would be sent" if dry_run else "sent"}.get(code, "skipped" if code in DONE else "not sent")
+            why = f"{MEANINGS[code]}: {shortened(safe(problem), _LONGEST_PROBLEM)}" if problem else MEANINGS[code]
+            style = "" if code in DONE else "bold"
+            table.add_row(f"{each['letters']:,}", done, Text(why), Text(safe(each["example"])), style=style)
+        return table
+
+
+def publish_again(  # noqa: PLR0913 - one argument for each step
+    letters: Iterable[DeadLetter],
+    decide: Callable[[Sequence[DeadLetter], AbstractSet[str], int], Sequence[ReplayDecision]],
+    ledger: ReplayLedger,
+    sent: set[str],
+    *,
+    post: Outbox | None,
+    ends: Ends,
+    changed: Mapping[str, Any] | None = None,
+    clock: Callable[[], int],
+) -> Summary:
+    """Decide about the letters as `ReplayJudge` does, and publish those that are valid now; without `post` only decide.
+
+    `sent` has the letters of earlier replays and gets those of this one. `ends` says where the topics end. `changed` is
+    what was corrected in the letters. Raises KafkaUnavailable if the brokers do not acknowledge a batch: run it again
+    then, it sends what is missing.
+    """
+    summary = Summary()
+    for batch in _batches(letters):
+        decisions = decide(batch, sent, clock())
+        for letter, decision in zip(batch, decisions, strict=True):
+            summary.add(letter, decision)
+        chosen = [pair for pair in zip(batch, decisions, strict=True) if pair[1].code == "send"]
+        if chosen and post is not None:
+            origins = [letter.origin for letter, _ in chosen]
+            ledger.begin(origins, ends, clock(), changed)
+            now = clock() // 1_000
+            for of, (_, _, partition) in chosen:
+                post.send(OutgoingRecord(of.topic, partition, of.key, of.value, replay_headers(of), now))
+            deadline = time.monotonic() + _ACK_TIMEOUT_S
+            post.flush(lambda: time.monotonic() >= deadline)  # noqa: B023 - it is called before the next batch
+            ledger.finish(origins)
+            sent.update(origins)
+    return summary
+
+
+def find_replayed(reader: TopicReader, ends: Ends) -> AbstractSet[str]:
+    """Return the dead letters whose records were published again at these offsets or later."""
+    spans = {}
+    for topic, by_partition in ends.items():
+        for partition, (first, end) in reader.spans(topic).items():
+            spans[topic, partition] = OffsetSpan(min(max(first, by_partition.get(partition, first)), end), end)
+    return {
+        (value or b"").decode(errors="replace")
+        for _, _, records in reader.read(spans)
+        for record in records
+        for name, value in record.headers
+        if name == REPLAYED_HEADER
+    }
+
+
+def _batches(letters: Iterable[DeadLetter]) -> Iterator[Sequence[DeadLetter]]:
+    batch: list[DeadLetter] = []
+    size = 0
+    for letter in letters:
+        batch.append(letter)
+        size += len(letter.value or b"")
+        if len(batch) == _BATCH or size >= _BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

@@ -1,0 +1,283 @@
+"""The demo: an A/B test with planted faults, through the real worker, compared with what was planted.
+
+It brings its own broker and directory, ignores `EVIDENCE_*` in the environment, and leaves the lake to be queried.
+"""
+
+import os
+import random
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from rich.console import Console
+
+from contracts.columns import KINDS
+from contracts.errors import EvidenceError
+from contracts.flags import Contract, load_contract
+from operations.demo.broker import broker_program, embedded_broker
+from operations.demo.planted import Planted, Traffic, generate
+from operations.demo.publish import publish
+from operations.demo.traffic import RESOLVED
+from pipeline.read import topics
+from pipeline.settings import PREFIX, Settings
+from sinks.query.flag_views import view_name
+from sinks.query.sql_text import quoted
+from sinks.views import connect
+
+EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
+
+_PARTITIONS: Final = 4
+_SEED: Final = 28  # its shares are close to the true ones, see tests/operations/demo/test_planted.py
+_WORKER_S: Final = 120
+_AB_SINCE: Final = 4  # days before today that the test began
+_DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
+_STARTED: Final = re.compile(r"state: ab, from: (\d{4}-\d{2}-\d{2})")
+
+_MEANINGS: Final = {
+    "facts": "a conversation and its outcomes",
+    "fallback_contaminated": "another model answered",
+    "crossover": "the unit met both variations",
+    "route_drift": "something else ran than agreed",
+    "variation_mismatch": "an outcome names another variation",
+    "excluded_unit": "should not have been in the test",
+    "assignment_unit_mismatch": "assigned by user",
+    "by_unit": "from the ticket system, which does not know the flag",
+    "duplicate": "published twice, counted once",
+    "no_exposure": "of a unit that was never exposed",
+    "late": "arrived after its window was closed",
+    "outside_window": "happened after its window",
+    "rerouted": "copied to the partition of its unit",
+    "schema_violation": "a field is missing or has a wrong type",
+    "not_json": "cut off",
+    "unknown_flag": "no flag file has its key",
+    "unknown_variation": "the flag has no such variation",
+    "future_timestamp": "from a clock that is a year ahead",
+    "tombstone": "a key without a value",
+}
+
+_FACTS: Final = """\
+SELECT variation, mark, count(*)
+FROM (SELECT variation, unnest(list_prepend('facts', flags)) AS mark FROM facts)
+GROUP BY ALL"""
+_RECORDS: Final = """\
+SELECT fate, coalesce(reason, kind), count(*)
+FROM account_offsets JOIN topics USING (topic, partition)
+GROUP BY ALL"""
+_RESOLVED: Final = """\
+SELECT
+    variation,
+    avg(resolved),
+    avg(resolved) FILTER (NOT (fallback OR failed OR route_drift OR crossover OR variation_mismatch))
+FROM {view}
+GROUP BY variation"""
+
+
+_QUERY: Final = "SELECT variation, avg(resolved) FROM units_support_answer_model_route GROUP BY variation"
+
+
+@dataclass(frozen=True, slots=True)
+class DemoReport:
+    """The planted counts, those in the lake, and the shares of resolved conversations."""
+
+    planted: Planted
+    found: Planted
+    resolved: Mapping[str, tuple[float, float]]
+    """By variation, the share of resolved conversations: of all units as assigned, and of units without a mark."""
+
+    @property
+    def wrong(self) -> int:
+        """The number of counts that are not as planted."""
+        pairs = (self.found.facts, self.planted.facts), (self.found.records, self.planted.records)
+        return sum(len({*found.items()} ^ {*planted.items()}) for found, planted in pairs)
+
+
+def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
+    """Run the demo, print its report, and return it.
+
+    `home` must not exist yet; it gets the flag file, the logs and the lake. None is a new directory in ./build, and
+    ./build/demo links to the newest one there.
+    """
+    broker_program()
+    now = time.time()
+    home = home or Path("build") / f"demo-{datetime.fromtimestamp(now, UTC):%Y%m%d-%H%M%S}"
+    try:
+        home.mkdir(parents=True)
+    except FileExistsError:
+        raise EvidenceError(f"{home} exists; name a new directory for the demo") from None
+    except OSError as error:
+        raise EvidenceError(f"cannot create {home}: {error.strerror}; name another directory") from None
+    file = home / "flags" / EXAMPLE.name
+    file.parent.mkdir()
+    text = contract_for(EXAMPLE.read_text(encoding="utf-8"), datetime.fromtimestamp(now, UTC).date())
+    file.write_text(text, encoding="utf-8")
+    contract = load_contract(text, str(file))
+    rng = random.Random(_SEED)  # noqa: S311  # synthetic traffic
+    traffic = generate(rng, int(now * 1_000) * 1_000, contract, events=events, partitions=_PARTITIONS)
+    _process(home, contract, traffic)
+    if home.parent == Path("build"):
+        with suppress(OSError):  # a directory that somebody named so
+            (home.parent / "demo").unlink(missing_ok=True)
+            (home.parent / "demo").symlink_to(home.name)
+    report = compared_with_planted(home / "lake", contract.flag_key, traffic.planted)
+    render(report, home / "lake")
+    _decide(home, contract.flag_key, datetime.fromtimestamp(now, UTC))
+    return report
+
+
+def contract_for(example: str, today: date) -> str:
+    """Return the example flag's text with all dates moved by whole days, so that its test runs at `today`."""
+    started = _STARTED.search(example)
+    if started is None:
+        raise EvidenceError(f"{EXAMPLE}: no state ab; restore the file")
+    shift = today - timedelta(days=_AB_SINCE) - date.fromisoformat(started[1])
+    return _DATE.sub(lambda match: (date.fromisoformat(match[1]) + shift).isoformat(), example)
+
+
+def _decide(home: Path, flag_key: str, now: datetime) -> None:
+    """Print the readout of the test, and write it as a page."""
+    from readout.lake import observe  # noqa: PLC0415
+    from readout.readout import readout  # noqa: PLC0415
+    from readout.terminal import rendered  # noqa: PLC0415
+    from readout.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
+
+    found = readout(observe(home / "lake", flag_key, now))
+    file = home / "readout.html"
+    file.write_text(page(found), encoding="utf-8")
+    console = Console(highlight=False, width=120)
+    console.print()
+    console.print(rendered(found, console.width))
+    console.print(f"\nThe same as a page: {file}", soft_wrap=True)
+
+
+def _process(home: Path, contract: Contract, traffic: Traffic) -> None:
+    """Publish the traffic in two parts, and run a worker on each."""
+    with ExitStack() as running:
+        with _step("start a Kafka broker"):
+            bootstrap = running.enter_context(embedded_broker(home / "broker.log"))
+        settings = Settings(
+            bootstrap_servers=bootstrap,
+            lake=home / "lake",
+            flags=home / "flags",
+        )
+        topics.create_topics(settings, [contract], _PARTITIONS, 1)
+        # One record a batch: the embedded broker returns the last batch's first offset as the end of a partition. With
+        # a short queue, no record waits so long on a slow machine that it counts as lost.
+        kafka = {**settings.librdkafka(), "batch.num.messages": 1, "queue.buffering.max.messages": 100}
+        names: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
+        for part, messages, flags in (1, traffic.first, ()), (2, traffic.second, ("--close-windows",)):
+            with _step(f"publish part {part}: {len(messages):,} events"):
+                publish(kafka, names, messages)
+            with _step(f"run the worker on part {part}"):
+                _work(settings, f"demo-{part}", home / f"worker-{part}.log", flags)
+
+
+def _work(settings: Settings, group: str, log: Path, flags: Sequence[str]) -> None:
+    """Run a worker to the end of the topics; raises EvidenceError if it fails.
+
+    Workers continue from the offsets in the lake, so the group may be new. That saves twenty seconds, which the
+    embedded broker would wait for the first worker of an old group.
+    """
+    own = {
+        "BOOTSTRAP_SERVERS": settings.bootstrap_servers,
+        "LAKE": str(settings.lake),
+        "FLAGS": str(settings.flags),
+        "GROUP": group,
+        "WEB_PORT": "0",
+        "SESSION_TIMEOUT": "3s",  # the embedded broker makes a new group wait for half of it
+    }
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(PREFIX)}
+    command = [sys.executable, "-P", "-m", "evidence_pipeline", "worker", "--stop-at-end", *flags]
+    with log.open("wb") as output:
+        try:
+            subprocess.run(  # noqa: S603  # our own program
+                command,
+                env=environment | {PREFIX + name: value for name, value in own.items()},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                timeout=_WORKER_S,
+                check=True,
+            )
+        except subprocess.SubprocessError as error:
+            raise EvidenceError(f"the worker failed ({type(error).__name__}); read {log}") from None
+
+
+@contextmanager
+def _step(name: str) -> Iterator[None]:
+    """Show on a terminal what is running, and then how long it took."""
+    console, start = Console(stderr=True, highlight=False), time.monotonic()
+    if not console.is_terminal:
+        yield
+        return
+    with console.status(name):
+        yield
+    console.print(f"[green]✓[/green] {name} [dim]{time.monotonic() - start:.1f} s[/dim]")
+
+
+def compared_with_planted(lake: Path, flag_key: str, planted: Planted) -> DemoReport:
+    """Compare the lake with what was planted."""
+    with closing(connect(lake)) as connection:
+
+        def counted(query: str) -> Counter[tuple[str, str]]:
+            return Counter({(one, other): count for one, other, count in connection.sql(query).fetchall()})
+
+        view = quoted(view_name("units", flag_key))
+        shares = connection.sql(_RESOLVED.format(view=view)).fetchall()
+        resolved = {variation: (every, clean) for variation, every, clean in shares}
+        return DemoReport(planted, Planted(counted(_FACTS), counted(_RECORDS)), resolved)
+
+
+def render(report: DemoReport, lake: Path) -> None:
+    """Print the report in at most 100 columns."""
+    console = Console(highlight=False, soft_wrap=True)
+
+    def line(name: str, numbers: Iterable[str], note: str = "", style: str = "none") -> None:
+        text = f"{name:<28}" + "".join(f"{number:>11}" for number in numbers)
+        console.print(f"[{style}]{text}[/]" + (f"  [dim]{note}[/]" if note else ""))
+
+    def count(name: str, found: Sequence[int], planted: int, note: str) -> None:
+        numbers = (f"{number:,}" for number in (*found, planted))
+        line(f"  {name}", numbers, note, "none" if sum(found) == planted else "bold red")
+
+    planted, variations = report.planted, ("control", "candidate")
+    console.print(
+        f"{planted.records.total():,} records of an A/B test, many of them faulty, went through Kafka and a worker.\n"
+    )
+    line("Resolved conversations", variations, style="bold")
+    line("  true share", (f"{RESOLVED[name]:.1%}" for name in variations))
+    line("  all units, as assigned", (f"{report.resolved[name][0]:.1%}" for name in variations))
+    line("  clean units only", (f"{report.resolved[name][1]:.1%}" for name in variations), "misleading")
+    console.print(
+        "\nThe candidate's model times out on hard conversations, and control's answers instead. These units are\n"
+        "not clean. Without them the worse variation seems to win, so compare all units as they were assigned.\n"
+    )
+    line("Facts", (*variations, "planted"), style="bold")
+    for mark in [mark for mark in _MEANINGS if ("candidate", mark) in planted.facts]:
+        found = [report.found.facts[name, mark] for name in variations]
+        count(mark, found, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
+    line("\nRecords", ("found", "planted"), style="bold")
+    for (fate, name), number in sorted(planted.records.items(), key=lambda each: (each[0][0], -each[1])):
+        note = _MEANINGS.get("by_unit" if fate == "by_unit" else name, "")
+        count(f"{fate.replace('_', ' '):<9} {name}", [report.found.records[fate, name]], number, note)
+    console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_evidence()} query "{_QUERY}"\n')
+    if report.wrong:
+        console.print("[bold red]✗ Some counts are not as planted[/]")
+    else:
+        console.print("[bold green]✓ All records have the fate that was planted[/]")
+
+
+def _evidence() -> Path:
+    """Return what to type to run this installation's command."""
+    program, found = Path(sys.executable).with_name("evidence"), shutil.which("evidence")
+    if found and Path(found).resolve() == program.resolve():
+        return Path("evidence")
+    return program.relative_to(Path.cwd()) if program.is_relative_to(Path.cwd()) else program

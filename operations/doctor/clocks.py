@@ -1,0 +1,146 @@
+"""Checks event times: local time labelled as UTC, wrong clocks, seconds in place of milliseconds."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.times import format_time
+from operations.doctor.findings import Detail, Finding, Fine, Result, Share
+from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample
+from sinks.formats.arrays import Booleans, Integers
+
+HALF_HOUR: Final = 30 * MINUTE
+
+AHEAD: Final = MINUTE  # nothing is sent before it happens, and synchronised clocks differ by less than a second
+BEHIND: Final = 2 * MINUTE  # services publish exposures within seconds
+PUBLISHING: Final = 2 * MINUTE  # how far an offset may be from that of a time zone
+STEADY: Final = MINUTE // 4
+"""How far the offsets of a clock that is behind may be from their median. Delays vary more."""
+
+MANY: Final = 20  # events that must agree before a constant delay counts as a wrong clock
+MOST: Final = 0.8  # the part of the delayed events that must agree
+EARLY: Final = 10_000_000  # an outcome joins an exposure that is later by so much (µs)
+_ZONES: Final = frozenset(range(-24, 29)) - {0}  # UTC-12 to UTC+14, in half hours
+_SIZES: Final = ((DAY, "days"), (HOUR, "h"), (MINUTE, "min"), (MINUTE // 60, "s"))
+_UNITS: Final = {"seconds": 1, "milliseconds": 10**3, "microseconds": 10**6, "nanoseconds": 10**9}
+_YEAR_2000, _YEAR_2100 = 946_684_800, 4_102_444_800  # s
+_TITLES: Final = {
+    "local_time_as_utc": "Event times are local time, but are labelled as UTC.",
+    "clock_skew": "Event times come from a wrong clock.",
+}
+
+
+def check_clocks(sample: TopicsSample) -> Iterator[Result]:
+    """Compare event times with the times at which their records were sent, and those with the clock."""
+    exposed = {(event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first.items()}
+    found = defaultdict[str, list[Detail]](list)
+    for topic in sample.topics:
+        for finding, detail in _wrong_clocks(topic, exposed, sample.now):
+            found[finding].append(detail)
+    for finding, details in found.items():
+        yield Finding(finding, _TITLES[finding], details)
+    if not found:
+        for flag in sample.flags:
+            yield from _check_order(flag)
+        if total := sum(len(topic.events) for topic in sample.topics):
+            yield Fine(f"event times agree with the clocks of Kafka and of this machine ({total:,} events)")
+
+
+def _wrong_clocks(
+    topic: SampledTopic, exposed: Mapping[tuple[str, str], int], now: int
+) -> Iterator[tuple[str, Detail]]:
+    """Yield the time zones and the wrong clocks that explain by how much events are ahead of the true time."""
+    # A record whose own time is in the wrong unit says nothing about clocks.
+    events = [event for event in topic.events if _unit(event.sent) == "microseconds"]
+    if not events:
+        return
+    offset = _offsets(events, None if topic.kind == "exposure" else exposed, now)
+
+    def part(chosen: Booleans) -> Share:
+        return Share(int(chosen.sum()), len(events))
+
+    def found(finding: str, chosen: Booleans, what: str) -> tuple[str, Detail]:
+        return finding, Detail(f"{topic.name}: {part(chosen)} events are {what}", events[chosen.argmax()].place)
+
+    [(moment, count)] = Counter(event.time for event in events).most_common(1)
+    sent = [event.sent for event in events if event.time == moment]
+    if count >= max(MANY, MOST * len(events)) and max(sent) - min(sent) > PUBLISHING:
+        stuck = np.array([event.time == moment for event in events])
+        yield found(
+            "clock_skew", stuck, f"of the same moment, {format_time(moment)}, but were sent one after the other"
+        )
+        return
+    half_hours = np.rint(offset / HALF_HOUR).astype(np.int64)
+    is_near = np.abs(offset - half_hours * HALF_HOUR) <= PUBLISHING
+    rest = np.ones(len(events), np.bool_)
+    for zone in sorted(_ZONES.intersection(half_hours[is_near].tolist())):
+        about = half_hours == zone
+        exact = part(about & is_near)
+        if exact.matters and exact.some >= MOST * about.sum() and (zone > 0 or exact.some >= MANY):
+            name = f"UTC{'+' if zone > 0 else '-'}{abs(zone) // 2}{':30' if zone % 2 else ''}"
+            yield found("local_time_as_utc", about & is_near, f"{_span(zone * HALF_HOUR)}: local time of {name}")
+            rest &= ~about
+    ahead, behind = rest & (offset > AHEAD), rest & (offset < -BEHIND)
+    if part(ahead).matters:
+        yield found("clock_skew", ahead, _span(float(np.median(offset[ahead]))))
+    if behind.any():
+        steady = behind & (np.abs(offset - np.median(offset[behind])) <= STEADY)
+        if part(steady).matters and steady.sum() >= max(MANY, MOST * behind.sum()):
+            yield found("clock_skew", steady, f"always {_span(float(np.median(offset[steady])))}")
+
+
+def _offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], int] | None, now: int) -> Integers:
+    """Return by how much the time of each event is ahead of the true time (µs), as far as that is known.
+
+    Exposures are published at once, but outcomes perhaps hours later on purpose. So for outcomes, `exposed` has the
+    times of the exposures, and an event is behind only if it precedes the exposure of its unit.
+    """
+    time, sent = (np.array([getattr(event, name) for event in events]) for name in ("time", "sent"))
+    offset: Integers = time - sent
+    offset[sent > now + AHEAD] += sent.max() - now  # that clock is ahead by as much as its newest record shows
+    if exposed is not None:
+        follows = time >= [exposed.get((event.flag, event.unit), 0) for event in events]
+        offset[follows] = offset[follows].clip(0)
+    return offset
+
+
+def _check_order(flag: FlagSample) -> Iterator[Result]:
+    """Check that units are exposed before their outcomes."""
+    outcomes = [event for event in flag.outcomes if event.unit in flag.first]
+    early = [event for event in outcomes if event.time < flag.first[event.unit].time - EARLY]
+    # Before the sample, the unit may have had another exposure, to which the outcome belongs.
+    known_since = flag.topics.exposures.begins + flag.contract.window_us
+    part = Share(len(early), len(outcomes))
+    if part.matters and (part.some >= MOST * part.of or all(event.time >= known_since for event in early)):
+        ahead = float(np.median([flag.first[event.unit].time - event.time for event in early]))
+        what = f"{flag.contract.flag_key}: {part} outcomes are from before their exposure."
+        yield Finding("outcomes_before_exposures", what, [Detail(f"usually by {length(ahead)}", early[0].place)])
+
+
+def wrong_time_unit(refused: SampledRefusal) -> str | None:
+    """Return what is wrong with the time of a refused record if it is in the wrong unit."""
+    if refused.timestamp is None:
+        unit = _unit(refused.sent)
+        return None if unit in {None, "milliseconds"} else f"the time of the Kafka record is in {unit}"
+    if isinstance(refused.timestamp, str) and refused.timestamp.startswith("1970-01-"):
+        return "timestamp is in January 1970: seconds were taken for milliseconds"
+    return None
+
+
+def _unit(number: float) -> str | None:
+    """Return the unit in which a number since 1970 is a time of this century."""
+    return next((unit for unit, size in _UNITS.items() if _YEAR_2000 * size <= number < _YEAR_2100 * size), None)
+
+
+def _span(offset: float) -> str:
+    """Return `2 h ahead` or `7.5 min behind`."""
+    return f"{length(abs(offset))} {'ahead' if offset > 0 else 'behind'}"
+
+
+def length(time: float) -> str:
+    """Return µs as `20 s`, `7.5 min`, `2 h` or `3 days`."""
+    size, unit = next((size, unit) for size, unit in _SIZES if time >= size or unit == "s")
+    return f"{round(time / size, 1):,g} {unit}"

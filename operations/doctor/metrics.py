@@ -1,0 +1,142 @@
+"""Checks that events have the values which the metrics of the flag files read."""
+
+import math
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from statistics import median
+from typing import Final
+
+from contracts.flags import Metric
+from contracts.lookalikes import most_alike
+from contracts.times import format_time
+from operations.doctor.clocks import length
+from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.sample import FlagSample, SampledEvent
+from operations.doctor.units import read_by_unit
+from operations.doctor.variations import are_uneven, by_variation
+
+MANY: Final = 100  # units whose value is never no, before a service is said to leave that out
+LEAST_LACKING: Final = 0.05  # of the units: fewer may lack a value at the edges of the sample
+CERTAIN: Final = 20.0  # natural logarithm of the odds against chance when a field has disappeared
+_SHOWN: Final = 3
+
+
+def check_metrics(flag: FlagSample) -> Iterator[Result]:
+    """Check the metrics of a flag that has outcomes."""
+    if not flag.outcomes or not flag.contract.all_metrics:
+        return
+    ignored = Counter(odd for event in flag.outcomes for odd in event.odd)
+    reasons = {odd.name: (odd.why, Share(count, len(flag.outcomes))) for odd, count in ignored.items()}
+    age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
+    by_unit, delays = read_by_unit(flag.topics), _delays(flag)
+    details, unknown = list[Detail](), list[str]()
+    for metric in flag.metrics:
+        if metric.unit or metric.table or (metric.reads, metric.event, metric.field) in by_unit:
+            continue
+        events = flag.outcomes if metric.reads == "outcome" else flag.guardrails
+        why, part = reasons.get(str(metric.field), ("", Share(0, 0)))
+        problem = f"{metric.field} is {why} in {part} outcomes" if part.matters else _problem(metric, events, flag)
+        values = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
+        if not problem and values:
+            problem = _odd_values(metric, values, delays)
+        elif not problem:
+            has = f" has {metric.field}" if metric.field else ""
+            is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None
+            if age >= metric.window_us and not is_rare:
+                problem = f"no {metric.event}{has}"
+            else:
+                unknown.append(f"whether {metric.name} can be read, as no {metric.event}{has or ' came'} yet")
+        if problem:
+            details.append(Detail(f"{metric.name}: {problem}"))
+    if details:
+        yield Finding("metrics_without_values", "metrics lack values.", details)
+    yield from map(NotChecked, unknown)
+    if not details and not unknown:
+        yield Fine("outcomes have the values of all metrics, in all variations alike")
+
+
+def _problem(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
+    """Return what keeps a metric from reading some of the events, or None."""
+    read = {(each.event, each.field) for each in flag.metrics}
+    named = [event for event in events if event.name == metric.event]
+    if not named:
+        alike = most_alike(metric.event, {event.name for event in events} - {name for name, _ in read})
+        count = sum(event.name == alike for event in events)
+        return f"no {metric.reads} is named {metric.event}, but {count:,} are named {alike}" if alike else None
+    if (field := metric.field) is None:
+        return None
+    lacking = [event for event in named if field not in event.values]
+    if alike := most_alike(
+        field, {name for each in lacking for name in each.values if (metric.event, name) not in read}
+    ):
+        renamed = Share(sum(alike in event.values for event in lacking), len(named))
+        if renamed.matters:
+            return f"{renamed} {metric.event} have {alike} in place of {field}"
+    if lacking and len(lacking) < len(named):
+        return _ended(field, named) or _uneven(field, named, flag) or _only_yes(metric, field, named)
+    return None
+
+
+def _ended(field: str, events: Sequence[SampledEvent]) -> str | None:
+    """Return that a field is gone since a time, if it is."""
+    having = [place for place, event in enumerate(events) if field in event.values]
+    before, after = events[: having[-1] + 1], events[having[-1] + 1 :]
+    usual = len(having) / (len(before) + 1)
+    if -len(after) * math.log1p(-usual) < CERTAIN:
+        return None
+    since = format_time(before[-1].time)[:16].replace("T", " ")
+    appeared = {name for event in after for name in event.values}.difference(*(event.values for event in before))
+    instead = f"; since then they have {', '.join(sorted(appeared)[:_SHOWN])}" if appeared else ""
+    return (
+        f"none of the last {len(after):,} {after[0].name} has {field}, which {usual:.0%} had until {since} UTC{instead}"
+    )
+
+
+def _uneven(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
+    """Return how many units have the field by variation, if that differs."""
+    parts = by_variation(flag, events, {event.unit for event in events if field in event.values})
+    counts = ", ".join(f"{name} {part}" for name, part in parts.items())
+    return f"the variations differ in how many units have {field}: {counts}" if are_uneven(parts) else None
+
+
+def _only_yes(metric: Metric, field: str, events: Sequence[SampledEvent]) -> str | None:
+    """Return that a field is never no but often missing, if it is."""
+    if metric.kind != "proportion" or metric.missing is not None:
+        return None
+    units = {event.unit for event in events}
+    values = {event.unit: event.values[field] for event in events if field in event.values}
+    lacking = Share(len(units - values.keys()), len(units))
+    if len(values) < MANY or not all(values.values()) or lacking.some < LEAST_LACKING * lacking.of:
+        return None
+    return f"{field} is never false, and {lacking} units lack it: the service seems to leave out false"
+
+
+def _odd_values(metric: Metric, events: Sequence[SampledEvent], delays: Mapping[str, int]) -> str | None:
+    """Return what is wrong with the values that a metric of outcomes reads: their meaning, or when they come."""
+    if metric.reads != "outcome" or metric.field is None:
+        return None
+    odd = Counter(value for event in events if (value := event.values[metric.field]) not in {0, 1})
+    if metric.kind == "proportion" and Share(odd.total(), len(events)).matters:
+        [(value, count)] = odd.most_common(1)
+        part = Share(count, len(events))
+        return f"{metric.field} is {value:g} in {part} outcomes, and a proportion needs true or false"
+    known = [delays[event.place] for event in events if event.place in delays]
+    late = Share(sum(delay >= metric.window_us for delay in known), len(known))
+    if late.some < max(LEAST_RECORDS, late.of / 2):
+        return None
+    what = f"{late} outcomes with {metric.field} come after its window has ended"
+    return f"{what}; half of them take {length(median(known))} or more"
+
+
+def _delays(flag: FlagSample) -> Mapping[str, int]:
+    """Return how long after the last exposure of its unit each outcome came, by place."""
+    exposed = defaultdict[str, list[tuple[int, float]]](list)
+    for event in flag.exposures:
+        exposed[event.unit].append((event.time, event.sent))
+    delays = {}
+    for event in flag.outcomes:
+        if number := bisect_right(exposed[event.unit], (event.time, math.inf)):
+            time, sent = exposed[event.unit][number - 1]
+            delays[event.place] = int(min(event.time - time, event.sent - sent))  # a wrong clock changes one of them
+    return delays

@@ -1,0 +1,202 @@
+"""Checks topics and single records: partitions, keys, refusals, ignored fields."""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from operator import itemgetter
+from typing import Final
+
+import pyarrow as pa
+
+from contracts.events import MODELS
+from contracts.flags import ContractBook
+from contracts.lookalikes import most_alike
+from contracts.placement import crc32_partition, fnv1a_partition, murmur2_partition
+from contracts.text import safe_bytes, shortened
+from operations.doctor.clocks import wrong_time_unit
+from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample
+
+EXPLAINED: Final = 0.9
+"""The part of the misplaced keys that one partitioner must explain. With two partitions, chance explains half."""
+
+_SHOWN: Final = 8  # causes, and fields
+_LONGEST: Final = 60  # characters of a key
+_FALLBACK: Final = "fallbackUsed"
+
+_REFUSALS: Final = {
+    "refused_records": "Workers refuse {} records.",
+    "route_as_variation": "The variation is the name of a model route in {} records.",
+    "wrong_time_unit": "The time is in the wrong unit in {} records.",
+}
+
+
+def check_topics(sample: TopicsSample) -> Iterator[Result]:
+    """Check that the topics exist, can be read, have records, and have the same number of partitions."""
+    for topic in sample.topics:
+        if topic.error:
+            yield Finding("unreadable_topic", f"{topic.name}: {topic.error}.")
+        elif not topic.partitions:
+            yield Finding("missing_topic", f"The topic {topic.name} does not exist.")
+        elif topic.stopped:
+            yield NotChecked(f"the newest records of {topic.name}, as reading them took too long; raise --time-limit")
+        elif not topic.records and topic.kind != "guardrail":
+            yield Finding("empty_topic", f"{topic.name} has no records, or none in the time that was asked for.")
+    counts = {topic.name: topic.partitions for topic in sample.topics if topic.partitions}
+    if len(set(counts.values())) > 1:
+        numbers = ", ".join(f"{name} has {count}" for name, count in counts.items())
+        yield Finding("unequal_partitions", f"The topics differ in their number of partitions: {numbers}.")
+    elif len(counts) == len(sample.topics):
+        yield Fine(f"all three topics exist, with {sample.exposures.partitions} partitions each")
+
+
+def check_partitioners(sample: TopicsSample) -> Iterator[Result]:
+    """Check that each key is in the partition that Java's partitioner chooses."""
+    total = wrong = 0
+    found = defaultdict[str, list[Detail]](list)
+    for topic in sample.topics:
+        places = {(event.key, event.partition): event.place for event in topic.events if event.key}
+        chosen = _murmur2((key for key, _ in places), topic.partitions)
+        misplaced = [at for at, partition in zip(places, chosen, strict=True) if at[1] != partition]
+        part = Share(len(misplaced), len(places))
+        total, wrong = total + part.of, wrong + part.some
+        if part.matters:
+            seen = Detail(f"{topic.name}: {part} keys are in the wrong partition", places[misplaced[0]])
+            found[_partitioner(misplaced, topic.partitions)].append(seen)
+    for partitioner, details in found.items():
+        yield Finding("wrong_partitioner", f"Keys are placed by {partitioner}.", details)
+    if total and not found:
+        yield Fine(f"{Share(wrong, total).rest} keys are in the right partition")
+
+
+def _partitioner(misplaced: Sequence[tuple[bytes | None, int]], partitions: int) -> str:
+    """Return what placed the keys."""
+    keys = [key or b"" for key, _ in misplaced]
+
+    def explained_by(places: Iterable[int]) -> bool:
+        right = sum(at == place for (_, at), place in zip(misplaced, places, strict=True))
+        return right >= EXPLAINED * len(misplaced)
+
+    if explained_by(crc32_partition(key, partitions) for key in keys):
+        return "CRC32, the default of librdkafka (clients for Python, Go, .NET, Node, PHP, Ruby)"
+    if explained_by(fnv1a_partition(key, partitions) for key in keys):
+        return "FNV-1a, the default of Sarama (Go)"
+    for fewer in range(partitions - 1, 1, -1):
+        if explained_by(_murmur2(keys, fewer)):
+            return f"murmur2 over {fewer} partitions, as before the topic had {partitions}"
+    return "no known partitioner: at random, in turn, or by hand"
+
+
+def _murmur2(keys: Iterable[bytes | None], partitions: int) -> list[int]:
+    """Return the partitions that Java chooses. Keys need not be UTF-8: only their bytes are hashed."""
+    return [*map(int, murmur2_partition(pa.array(keys, pa.binary()).view(pa.string()), partitions))]
+
+
+def check_keys(sample: TopicsSample) -> Iterator[Result]:
+    """Check that the key of each record is its unit ID."""
+    total = wrong = 0
+    details = []
+    for topic in sample.topics:
+        others = [event for event in topic.events if event.key != event.unit.encode()]
+        part = Share(len(others), len(topic.events))
+        total, wrong = total + part.of, wrong + part.some
+        if part.matters:
+            first = others[0]
+            key = "no key" if first.key is None else f"the key {shortened(safe_bytes(first.key), _LONGEST)}"
+            unit = shortened(first.unit, _LONGEST)
+            details.append(Detail(f"{topic.name}: {part} records, such as {key} for the unit {unit}", first.place))
+    if details:
+        yield Finding("key_is_not_unit_id", "The message key is not the unit ID.", details)
+    elif total:
+        yield Fine(f"{Share(wrong, total).rest} records have the unit ID as their key")
+
+
+def check_refusals(sample: TopicsSample) -> Iterator[Result]:
+    """Check which records workers refuse, and why."""
+    routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
+    routes |= {refused.route for refused in sample.exposures.refused}
+    causes = [cause for topic in sample.topics for cause in _causes(topic, sample.book, routes)]
+    causes.sort(key=itemgetter(1), reverse=True)
+    total = sum(topic.records for topic in sample.topics)
+    for finding, seen in _REFUSALS.items():
+        if counts := [count for each, count, _ in causes if each == finding]:
+            details = [detail for each, _, detail in causes if each == finding]
+            if len(details) > _SHOWN:
+                details[_SHOWN:] = [Detail(f"and {len(details) - _SHOWN} more causes")]
+            yield Finding(finding, seen.format(Share(sum(counts), total)), details)
+    if total and not causes:
+        accepted = Share(sum(len(topic.events) for topic in sample.topics), total)
+        yield Fine(f"{accepted} records are accepted by workers")
+
+
+def _causes(
+    topic: SampledTopic, book: ContractBook, routes: Collection[str | None]
+) -> Iterator[tuple[str, int, Detail]]:
+    """Yield why records of a topic are refused, if many records of the same flag are; with their number."""
+    valid, refusals = Counter(event.flag for event in topic.events), Counter(each.flag for each in topic.refused)
+    causes = defaultdict[tuple[str, str, str], list[SampledRefusal]](list)
+    for refused in topic.refused:
+        causes[refused.flag, *_cause(refused, book, routes)].append(refused)
+    for (flag, finding, why), same in causes.items():
+        contract = book.flags.get(flag)
+        of = valid[flag] + refusals[flag] if contract else topic.records
+        if Share(refusals[flag], of).matters:
+            named = Counter(refused.variation for refused in same)
+            counts = [f"{name} {named[name]:,}" for name in (contract.variations if contract else ()) if named[name]]
+            seen = f"{topic.name}{f', {flag}' if contract else ''}: {Share(len(same), of)} records: {why}"
+            by_variation = f"; by variation: {', '.join(counts)}" if counts else ""
+            yield finding, len(same), Detail(seen + by_variation, same[0].place)
+
+
+def _cause(refused: SampledRefusal, book: ContractBook, routes: Collection[str | None]) -> tuple[str, str]:
+    """Return which finding a refused record belongs to, and what is wrong with it."""
+    if (wrong := wrong_time_unit(refused)) is not None:
+        return "wrong_time_unit", wrong
+    if refused.reason == "unknown_variation" and refused.variation is not None and refused.variation in routes:
+        return "route_as_variation", f"{refused.variation} is a model route"
+    contract = book.flags.get(refused.flag)
+    alike = None
+    if refused.reason == "unknown_variation" and refused.variation and contract:
+        alike = most_alike(refused.variation, contract.variations)
+    elif refused.reason == "unknown_flag":
+        alike = most_alike(refused.flag, book.flags)
+    return "refused_records", f"{refused.reason}, {refused.problem}{f'; did you mean {alike}?' if alike else ''}"
+
+
+def check_fields(sample: TopicsSample) -> Iterator[Result]:
+    """Check that no ignored field was meant to be one that the contract knows."""
+    read = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
+    details, others = list[Detail](), list[str]()
+    for topic in sample.topics:
+        counts = Counter(odd for event in topic.events for odd in event.odd)
+        known = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
+        absent = _absent(topic) if counts else set()
+        for odd, count in counts.most_common():
+            part = Share(count, len(topic.events))
+            if odd.name == _FALLBACK:
+                yield NotChecked(f"whether calls fall back: {part} exposures lack {_FALLBACK}")
+            elif part.matters and not (topic.kind == "outcome" and odd.name in read):  # else see `check_metrics`
+                is_known = odd.name.partition(".")[0] in known
+                meant = None if is_known else most_alike(odd.name, absent)
+                if meant or is_known:
+                    why = f"; did you mean {meant}?" if meant else ""
+                    example = next(event.place for event in topic.events if odd in event.odd)
+                    seen = f"{topic.name}: {odd.name} is {odd.why} in {part} events{why}"
+                    details.append(Detail(seen, example))
+                else:
+                    others.append(f"{odd.name} of {topic.name}")
+    if details:
+        yield Finding("ignored_fields", "Workers ignore fields that should count.", details)
+    if others:
+        more = f" and {len(others) - _SHOWN} more" if len(others) > _SHOWN else ""
+        yield Fine(f"fields of your own are accepted and ignored: {', '.join(others[:_SHOWN])}{more}")
+
+
+def _absent(topic: SampledTopic) -> set[str]:
+    """Return the optional fields that no event of the topic has."""
+    absent = {
+        str(field.alias)
+        for name, field in MODELS[topic.kind].model_fields.items()
+        if all(name in batch.schema.names for batch in topic.columns)
+        if not any(value is not None and value != [] for batch in topic.columns for value in batch[name].to_pylist())
+    }
+    return absent if any(event.time != event.sent for event in topic.events) else absent | {"timestamp"}

@@ -1,0 +1,89 @@
+"""Applies a flag file as workers do: which units take part, what ran, and whether its rollback rules can work."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.flags import DIMENSIONS, Contract
+from contracts.lookalikes import most_alike
+from operations.doctor.findings import Detail, Finding, Fine, Result, Share
+from operations.doctor.sample import FlagSample
+from pipeline.join.facts import Facts
+from signals.detector import LEAST_UNITS
+from signals.detectors import detectors_of
+from sinks.formats.arrays import Coded, times
+
+NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
+ENOUGH: Final = 100  # exposures among which an attribute is missing only if it is never there
+_SHOWN: Final = 3
+
+
+def check_exposures(flag: FlagSample) -> Iterator[Result]:
+    """Compare exposures with the flag file."""
+    contract, exposures = flag.contract, flag.rows.filter(pc.equal(flag.rows["kind"], "exposure"))
+    if not len(exposures):
+        return
+    marked = _marked(contract, exposures)
+    parts = {mark: Share(len(rows), len(exposures)) for mark, rows in marked.items()}
+    details = []
+    if (part := parts["assignment_unit_mismatch"]).matters:
+        [(unit, _)] = Counter(marked["assignment_unit_mismatch"]["assignment_unit"].to_pylist()).most_common(1)
+        details.append(Detail(f"{part} exposures are of a {unit}, the flag file says {contract.assignment_unit}"))
+    if (part := parts["excluded_unit"]).matters and part.some >= NEARLY_ALL * part.of:
+        segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py())
+        details.append(Detail(f"{part} exposures are of segments that do not take part, such as {segments}"))
+    if details:
+        yield Finding("excluded_units", "units are left out of the comparison.", details)
+    if (part := parts["route_drift"]).matters:
+        seen = f"{part} exposures ran another route than the flag file names."
+        yield Finding("route_drift", seen, [*_routes(contract, marked["route_drift"])])
+    if len(exposures) >= ENOUGH and (missing := [*_missing(contract, exposures)]):
+        yield Finding("missing_attributes", "exposures lack attributes.", missing)
+
+
+def _marked(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
+    """Return the exposures that have each mark, as if each opened a window of its own."""
+    each, start = np.arange(len(exposures)), times(exposures["event_time"])
+    never = np.zeros(len(exposures), np.bool_)
+    facts = Facts(Coded(np.zeros_like(each), [contract]), start, start + contract.window_us, never)
+    facts.add(exposures, each, each, never)
+    flags = facts.rows(slice(None), exposures, 0, 0)["flags"].combine_chunks()
+    row, names = pc.list_parent_indices(flags), flags.flatten()
+    marks = ("assignment_unit_mismatch", "excluded_unit", "route_drift")
+    return {mark: exposures.take(row.filter(pc.equal(names, mark))) for mark in marks}
+
+
+def _routes(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
+    """Yield what ran in place of what the flag file names, the most frequent first."""
+    ran = zip(*(drifted[name].to_pylist() for name in ("variation", *DIMENSIONS)), strict=True)
+    for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_SHOWN):
+        wanted = [getattr(contract.variations[variation], dimension) for dimension in DIMENSIONS]
+        differing = [
+            f"{wire} {did} in place of {want}"
+            for wire, did, want in zip(DIMENSIONS.values(), route, wanted, strict=True)
+            if want not in {None, did}
+        ]
+        yield Detail(f"{variation}, {count:,} exposures: {', '.join(differing)}")
+
+
+def _missing(contract: Contract, exposures: pa.Table) -> Iterator[Detail]:
+    """Yield the attributes of the flag file that no exposure has."""
+    known = {name for attributes in exposures["attributes"].to_pylist() for name, _ in attributes or ()}
+    for name in contract.attributes or ():
+        if name not in known:
+            alike = most_alike(name, known.difference(contract.attributes or ()))
+            yield Detail(f"none has {name}{f', but some have {alike}' if alike else ''}")
+
+
+def check_rules(flag: FlagSample) -> Iterator[Result]:
+    """Check whether each rollback rule can fire, and whether it already fires for control."""
+    detectors, units = detectors_of(flag.contract), len(flag.first)
+    details = [Detail(each) for detector in detectors for each in detector.misfits(flag.rows, units)]
+    if details:
+        yield Finding("unfit_rules", "rollback rules do not fit its traffic.", details)
+    elif detectors and units >= LEAST_UNITS:
+        yield Fine("its rollback rules fit its traffic")

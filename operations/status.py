@@ -1,0 +1,209 @@
+"""Reads the state of the lake and of the topics, and judges whether the pipeline works. Times are in µs."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from contracts.dead_letters import DLQ_SUFFIX
+from contracts.durations import HOUR
+from contracts.errors import ContractError, KafkaUnavailable, SettingsError
+from contracts.records import TopicOffsets
+from contracts.text import elapsed
+from pipeline.flag_directory import FlagFiles
+from pipeline.flags_in_use import known_flags
+from pipeline.read.topics import await_brokers, offsets_of
+from pipeline.settings import Settings
+from pipeline.telemetry.health import overdue_after
+from signals.store import SignalStore
+from sinks.committing.lineage import newest_manifests, read_lake
+from sinks.committing.manifest import Manifest
+from sinks.storage import open_storage
+from sinks.views import reading
+
+TIMEOUT_S: Final = 5.0
+"""How long to wait for the brokers."""
+
+_REFUSED: Final = """
+    SELECT flag_key, reason, count(*) AS records
+    FROM refused
+    WHERE dt >= make_timestamp({since})::DATE AND epoch_us(record_time) > {since} AND reason <> 'rerouted'
+    GROUP BY flag_key, reason
+    ORDER BY records DESC, flag_key, reason
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionStatus:
+    """One partition."""
+
+    number: int
+    state: Literal["moves", "stuck", "new"]
+    """`stuck`: records wait, and no checkpoint has come for too long. `new`: there is no checkpoint yet."""
+    lag: Mapping[str, int]
+    """Records that are not in the lake yet, for each topic that is known."""
+    checkpoint: int | None = None
+    committed_at: int | None = None
+    watermark: int | None = None
+    closed_through: int | None = None
+    open_events: int = 0
+    state_bytes: int = 0
+    """Size of the files that the next close reads."""
+
+
+@dataclass(frozen=True, slots=True)
+class RefusedCount:
+    """Records of one flag that were refused for one reason in the last hour."""
+
+    flag: str | None
+    """None if the records name no flag."""
+    owner: str | None
+    """By the flag file."""
+    reason: str
+    records: int
+
+
+@dataclass(frozen=True, slots=True)
+class Blocker:
+    """Something that blocks the pipeline, and the command or setting that fixes it."""
+
+    text: str
+    fix: str
+
+
+@dataclass(frozen=True, slots=True)
+class Harm:
+    """A rollback signal whose harm continues."""
+
+    signal: str
+    """Its ID."""
+    flag: str
+    rule: str
+    variation: str | None
+    severity: str
+    since: int
+    summary: str
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """Everything that `evidence status` shows."""
+
+    now: int
+    lake: str
+    lake_id: str
+    group: str
+    brokers: str
+    partitions: Sequence[PartitionStatus]
+    refused: Sequence[RefusedCount]
+    problems: Sequence[Blocker]
+    totals: Mapping[str, int]
+    """Offsets by their fate, since the lake began."""
+    harm: Sequence[Harm] = ()
+    """Before missing telemetry, and each with the newest first."""
+    reachable: bool = True
+    """Whether a broker answers."""
+
+    @property
+    def fine(self) -> bool:
+        """Whether nothing blocks the pipeline, and no release does harm."""
+        return not self.problems and all(each.severity != "severe" for each in self.harm)
+
+
+def look(settings: Settings, now: int) -> Status:
+    """Return the status at `now`; LakeError if there is no lake. If no broker answers, the status says so."""
+    storage = open_storage(settings.lake)
+    lake_id = read_lake(storage)
+    manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
+    names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
+    unreachable, topics = list[Blocker](), dict[str, TopicOffsets]()
+    try:
+        topics = offsets_of(await_brokers(settings.librdkafka(), TIMEOUT_S), names)
+    except KafkaUnavailable as error:
+        text, _, fix = str(error).partition("; ")
+        unreachable, names = [Blocker(f"{text[0].upper()}{text[1:]}.", fix)], []
+    try:
+        flags = known_flags(settings.flags, storage)
+    except SettingsError:  # this machine may have none
+        flags = FlagFiles()
+    sources = {name: topics[name] for name in settings.topics if name in topics}
+    partitions = [*partition_states(manifests, sources, now, settings.checkpoint_interval)]
+    signals = [each for each in SignalStore(storage).all() if each.is_open(now)]
+    signals.sort(key=lambda each: (each.severity == "severe", each.time), reverse=True)
+    owners = {contract.flag_key: contract.owner for contract in flags.contracts}
+    query = _REFUSED.format(since=now - HOUR)
+    with reading(settings.lake, lambda connection: connection.sql(query).fetchall()) as refused:
+        return Status(
+            now=now,
+            lake=settings.lake,
+            lake_id=lake_id,
+            group=settings.group,
+            brokers=settings.bootstrap_servers,
+            partitions=partitions,
+            refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
+            problems=[*unreachable, *blockers(manifests.values(), names, topics, partitions, flags.wrong, now)],
+            totals=dict(sorted(sum((Counter(each.totals) for each in manifests.values()), Counter[str]()).items())),
+            harm=[
+                Harm(each.id, each.flag_key, each.rule, each.variation, each.severity, each.time, each.summary)
+                for each in signals
+            ],
+            reachable=not unreachable,
+        )
+
+
+def partition_states(
+    manifests: Mapping[int, Manifest], topics: Mapping[str, TopicOffsets], now: int, checkpoint_interval: int
+) -> Iterator[PartitionStatus]:
+    """Yield the state of each partition of the lake and of the topics, as far as these are known."""
+    for number in sorted(manifests.keys() | {number for topic in topics.values() for number in topic.end}):
+        manifest = manifests.get(number)
+        read = {mark.name: mark for mark in manifest.topics.values()} if manifest else {}
+        lag = {
+            name: max(topic.end[number] - (read[name].next_offset if name in read else topic.first[number]), 0)
+            for name, topic in topics.items()
+            if number in topic.end and (name not in read or read[name].is_topic(topic.topic_id))
+        }
+        if manifest is None:
+            yield PartitionStatus(number, "new", lag)
+            continue
+        is_late = now - manifest.committed_at > overdue_after(checkpoint_interval)
+        yield PartitionStatus(
+            number=number,
+            state="stuck" if is_late and any(lag.values()) else "moves",
+            lag=lag,
+            checkpoint=manifest.seq,
+            committed_at=manifest.committed_at,
+            watermark=manifest.watermark,
+            closed_through=manifest.closed_through,
+            open_events=manifest.open_events,
+            state_bytes=sum(file.size for file in (*manifest.segments, *manifest.residue)),
+        )
+
+
+def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
+    manifests: Iterable[Manifest],
+    names: Iterable[str],
+    topics: Mapping[str, TopicOffsets],
+    partitions: Iterable[PartitionStatus],
+    wrong_files: Iterable[ContractError],
+    now: int,
+) -> Iterator[Blocker]:
+    """Yield what blocks the pipeline. `names` are the topics that must exist, `topics` those that do."""
+    marks = {mark.name: mark for manifest in manifests for mark in manifest.topics.values()}
+    foreign = [name for name, mark in marks.items() if name in topics and not mark.is_topic(topics[name].topic_id)]
+    if foreign:
+        text = f"The lake was read from other topics than {', '.join(foreign)} on these brokers: the topic IDs differ."
+        yield Blocker(text, "correct EVIDENCE_BOOTSTRAP_SERVERS or EVIDENCE_LAKE")
+    for name in names:
+        if name not in topics:
+            yield Blocker(f"The topic {name} does not exist.", "evidence topics create")
+    stuck = [each for each in partitions if each.state == "stuck"]
+    if stuck:
+        waiting = sum(sum(each.lag.values()) for each in stuck)
+        oldest = max(now - (each.committed_at or now) for each in stuck)
+        numbers = ", ".join(str(each.number) for each in stuck)
+        text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {elapsed(oldest)} ago."
+        yield Blocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
+    for error in wrong_files:
+        text = f"{error}. Workers use the last valid version of this file; without one, its flag is unknown."
+        yield Blocker(text, f"correct the file, then: evidence contracts check {error.file}")

@@ -1,0 +1,188 @@
+"""Reads from the lake what became of one unit."""
+# ruff: noqa: S608 - SQL is composed of our own texts; the unit is a parameter
+
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final
+
+import duckdb
+import msgspec
+
+from contracts.errors import UnknownUnit
+from contracts.flags import ALLOWED_EARLINESS, Metric
+from contracts.placement import murmur2_partition
+from contracts.times import format_time
+from readout.observed import ordered
+from readout.population import Population, flag_keys
+from readout.unit.result import MetricOfUnit, PathOfUnit, RecordOfUnit, UnderFlag, Window
+from readout.unit.words import caveats, why_not
+from sinks.committing.lineage import newest_manifests
+from sinks.query.sql_text import quoted
+from sinks.query.unit_views import has_ended
+from sinks.storage import open_storage
+from sinks.views import reading
+
+_HERE: Final = Path(__file__).parent
+_RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8")
+_WINDOWS: Final = (_HERE / "windows.sql").read_text(encoding="utf-8")
+_ALIKE: Final = """
+    WITH units AS (
+        SELECT unit_id FROM facts
+        UNION
+        SELECT unit_id FROM open_events
+    )
+    SELECT unit_id
+    FROM units
+    WHERE damerau_levenshtein(lower(unit_id), lower($unit)) <= 2
+        OR ends_with(unit_id, $unit)
+        OR ends_with($unit, unit_id)
+    ORDER BY damerau_levenshtein(unit_id, $unit), unit_id
+    LIMIT 3
+"""
+
+Row = Mapping[str, Any]
+
+
+def path_of(lake: str | Path, unit: str) -> PathOfUnit:
+    """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
+    with reading(lake, lambda connection: path_in(connection, unit)) as path:
+        if not path.flags:
+            raise UnknownUnit(about_unknown(lake, unit))
+        return path
+
+
+def path_in(connection: duckdb.DuckDBPyConnection, unit: str) -> PathOfUnit:
+    """Return the same from a connection to the lake."""
+    records, windows = (_rows(connection, query, unit=unit) for query in (_RECORDS, _WINDOWS))
+    known = flag_keys(connection)
+    keys = sorted({row["flag_key"] for row in (*records, *windows)}.intersection(known))
+    by_flag: dict[str | None, list[Row]] = {key: [] for key in keys}
+    for row in records:
+        under: Sequence[str | None] = [None]
+        if row["flag_key"] in known:
+            under = [row["flag_key"]]
+        elif row["fate"] == "by_unit" or len(keys) == 1:  # counts for all, or most likely belongs to the only one
+            under = keys or [None]
+        for key in under:
+            by_flag.setdefault(key, []).append(row)
+    flags = [
+        _under_flag(connection, unit, key, rows, [row for row in windows if row["flag_key"] == key])
+        for key, rows in by_flag.items()
+    ]
+    return PathOfUnit(unit_id=unit, flags=flags)
+
+
+def _under_flag(
+    connection: duckdb.DuckDBPyConnection, unit: str, flag_key: str | None, rows: Sequence[Row], windows: Sequence[Row]
+) -> UnderFlag:
+    records = msgspec.convert(rows, list[RecordOfUnit])
+    if flag_key is None:
+        return UnderFlag(flag_key=None, counts_as=None, why=why_not([], records, None), records=records)
+    population = Population.read(connection, flag_key, unit_id=unit)
+    lengths = {each.contract.version: _span(each.contract.window_us) for each in population.versions}
+    ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in windows]
+    found = [msgspec.convert({**row, "end": end}, Window) for row, end in zip(windows, ends, strict=True)]
+
+    metrics = [each for each in ordered(population.contract) if isinstance(each, Metric)]
+    values = ", ".join(quoted(population.columns[each.name]) for each in metrics)
+    ended = ", ".join(f"coalesce({has_ended(each)}, false)" for each in metrics)
+    counted = _rows(
+        connection,
+        f"SELECT variation, window_start, answered, [{values}] AS metrics, [{ended}] AS ended FROM population",
+    )
+    if not counted:
+        why = why_not(found, records, population.epoch)
+        return UnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=found, records=records)
+    (row,) = counted
+    events_since, _ = population.deleted_until()
+    window = next(each for each in found if (each.variation, each.start) == (row["variation"], row["window_start"]))
+    answered = row["answered"] or any((each.fate, each.kind) == ("by_unit", "outcome") for each in records)
+    return UnderFlag(
+        flag_key=flag_key,
+        counts_as=window.variation,
+        why=caveats(window, answered=answered, events_since=events_since),
+        windows=found,
+        metrics=[
+            MetricOfUnit(
+                name=metric.name,
+                kind=metric.kind,
+                unit=metric.unit,
+                value=value,
+                known=window.start + _span(metric.window_us),
+                is_known=is_known,
+                problem=population.unread.get(metric.name),
+                records=[
+                    msgspec.convert(each, RecordOfUnit).place
+                    for each in _decisive(metric, [each for each in rows if _reads(metric, each, window)])
+                ],
+                is_deleted=window.start < events_since and value is None and metric.table is None,
+            )
+            for metric, value, is_known in zip(metrics, row["metrics"], row["ended"], strict=True)
+        ],
+        records=records,
+    )
+
+
+def _reads(metric: Metric, row: Row, window: Window) -> bool:
+    """Return whether a metric reads a record of the unit; those of its customer, for example, are not among them."""
+    named = row["guardrail"] if metric.reads == "guardrail" else row["event"]
+    return (
+        metric.unit is None
+        and row["fate"] in {"joined", "open", "by_unit"}
+        and (row["kind"], named) == (metric.reads, metric.event)
+        and row["variation"] in {None, window.variation}
+        and not row["mismatched"]
+        and row["window_start"] in {None, window.start}
+        and -_span(ALLOWED_EARLINESS) <= row["time"] - window.start < _span(metric.window_us)
+        and (metric.field is None or metric.field in (row["values"] or {}))
+    )
+
+
+def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
+    """Return the records that the value is from: one of them, unless it is computed from all."""
+
+    def value(row: Row) -> float:
+        return 1.0 if metric.field is None else float(row["values"][metric.field])
+
+    if len(rows) < 2:  # noqa: PLR2004
+        return rows
+    match metric.aggregate:
+        case "last":
+            return [max(rows, key=lambda row: (row["time"], value(row)))]
+        case "first":
+            return [min(rows, key=lambda row: (row["time"], value(row)))]
+        case "any" | "happened" | "max":
+            return [max(rows, key=value)]
+        case "all" | "min":
+            return [min(rows, key=value)]
+        case "sum" | "mean" | "count":
+            return rows
+
+
+def about_unknown(lake: str | Path, unit: str) -> str:
+    """Say why the lake has no record of a unit: nothing was read yet, its partition was not, or the ID is misspelt."""
+    manifests = newest_manifests(open_storage(str(lake)))
+    topics = [topic for each in manifests for topic in each.topics.values()]
+    nothing = f"the lake has no record of {unit}"
+    if not any(topic.next_offset > topic.first_offset for topic in topics):
+        return f"{nothing}, nor of any other unit yet; see: evidence status"
+    partition = int(murmur2_partition([unit], max(topic.partitions for topic in topics))[0])
+    if partition not in {each.partition for each in manifests}:
+        return f"{nothing}: its partition, {partition}, has no checkpoint yet; see: evidence status"
+    with reading(lake, lambda connection: _rows(connection, _ALIKE, unit=unit)) as alike:
+        if alike:
+            return f"{nothing}; similar ones: {', '.join(row['unit_id'] for row in alike)}"
+    since = max((horizon.events_since for each in manifests for horizon in each.horizons.values()), default=0)
+    old = f", unless it is from before {format_time(since)[:10]}: older records were deleted" if since else ""
+    return f"{nothing}; check the ID{old}"
+
+
+def _rows(connection: duckdb.DuckDBPyConnection, query: str, **parameters: str) -> list[Row]:
+    """Return the rows of a query by column name."""
+    found = connection.sql(query, params=parameters or None).to_arrow_table()
+    return found.to_pylist(maps_as_pydicts="strict")  # type: ignore[no-any-return]
+
+
+def _span(microseconds: int) -> timedelta:
+    return timedelta(microseconds=microseconds)

@@ -1,0 +1,173 @@
+"""What is said of a unit, the same on the terminal and on the page.
+
+Whether it counts in the readout, and why not; then its records and the ends of its metric windows, in order of time.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from itertools import count
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from readout.format import amount, capital, day, listed, moment
+from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
+
+REASONS: Final[Mapping[str, str]] = {
+    "late": "came after its window had closed",
+    "duplicate": "repeats another record",
+    "outside_window": "came after the end of the window",
+    "no_exposure": "no exposure before it",
+    "tombstone": "has no value",
+    "not_json": "is not JSON",
+    "bad_framing": "has a broken envelope",
+    "too_large": "is too large",
+    "schema_violation": "has a missing or wrong field",
+    "unknown_flag": "names a flag without a flag file",
+    "unknown_variation": "names a variation that the flag file does not have",
+    "future_timestamp": "has a time in the future",
+    "misplaced": "was in the wrong partition",
+    "internal": "met a bug in the worker",
+    "rerouted": "was in the wrong partition, and copied to the right one",
+}
+"""What each reason says of a record."""
+
+_EXCLUDING: Final[Mapping[str, str]] = {
+    "excluded_unit": "it is in an excluded segment, or not in the eligible one",
+    "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
+    "wrong_state": "its window began while the experiment was not running",
+}
+"""Marks that keep a unit out of the test: all were decided before a variation ran."""
+
+_CAVEATS: Final[Mapping[str, str]] = {
+    "fallback_contaminated": "a fallback ran in place of the assigned route",
+    "route_drift": "something else ran than the flag file names",
+    "crossover": "it met another variation later",
+    "variation_mismatch": "a record names another variation and is not in the metrics",
+}
+
+
+def headline(under: UnderFlag) -> str:
+    """Return the answer for a unit under a flag."""
+    if under.counts_as is not None:
+        return f"Counts in the readout as {under.counts_as}"
+    return f"Does not count in the readout: {under.why}"
+
+
+def metric_value(metric: MetricOfUnit) -> str:
+    """Return the value of a metric, or why there is none."""
+    if metric.problem:
+        return "table not read"
+    if not metric.is_known:
+        return f"not known until {moment(metric.known)}"
+    if metric.is_deleted:
+        return "not known any more"
+    if metric.value is None:
+        return "none came" if metric.unit is None else f"none; each {metric.unit} counts once, with its first unit"
+    return yes_or_no(metric.value) if metric.kind == "proportion" else amount(metric.value, metric.kind)
+
+
+def numbers(under: UnderFlag, metric: MetricOfUnit) -> str:
+    """Return the numbers of the records that a value is from, as the timeline has them."""
+    places = {record.place: number for number, record in enumerate(under.records, 1)}
+    return ", ".join(str(places[place]) for place in metric.records)
+
+
+def yes_or_no(value: float) -> str:
+    """Return a value that is mostly 1 or 0."""
+    return {1.0: "yes", 0.0: "no"}.get(value, f"{value:g}")
+
+
+def caveats(window: Window, *, answered: bool, events_since: datetime) -> str:
+    """Say what is special about a unit that counts; often nothing. Events of earlier windows were deleted."""
+    marks = [text for mark, text in _CAVEATS.items() if mark in window.marks]
+    found = [f"{capital(listed(marks))}. It counts all the same."] if marks else []
+    if window.start < events_since:
+        found.append(
+            f"Its records are not here: those from before {day(events_since)} were deleted because of their age."
+        )
+    elif not answered:
+        found.append(f"Its window of {window.variation} has no outcome{' so far' if window.is_open else ''}.")
+    return " ".join(found)
+
+
+def why_not(windows: Sequence[Window], records: Sequence[RecordOfUnit], epoch: int | None) -> str:
+    """Say why a unit does not count in the readout, which compares this epoch; None if there is no such flag."""
+    if epoch is None:
+        return "its records name no flag that the lake knows"
+    compared = [window for window in windows if window.epoch == epoch]
+    if compared:
+        first = compared[0]
+        marks = [text for mark, text in _EXCLUDING.items() if mark in first.marks]
+        state = f"its window began in the state {first.state}, and the readout compares the state ab"
+        return marks[0] if marks else state
+    if windows:
+        last = windows[-1]
+        return f"it met {last.variation} in epoch {last.epoch}, and the readout compares epoch {epoch}"
+    exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
+    if exposures and exposures[0].fate == "joined":
+        return "its fact was deleted because of its age"
+    if exposures:
+        return f"its exposure {REASONS.get(exposures[0].reason or '', 'is not decided yet')}"
+    return "it has no exposure, so no variation is known to have run"
+
+
+class Line(NamedTuple):
+    """A record, or the end of a window."""
+
+    time: datetime
+    brackets: str
+    """A character for each window at that time, `┌` where it begins and `└` where it ends."""
+    number: int | None
+    """Of the record, from 1 on; None for the end of a window."""
+    what: str
+    fate: str
+    details: str
+    trace_id: str | None = None
+
+
+def timeline(under: UnderFlag) -> Iterator[Line]:
+    """Yield the lines of a unit under a flag."""
+    entries: list[tuple[datetime, RecordOfUnit | Window]] = [(window.end, window) for window in under.windows]
+    entries += [(record.time, record) for record in under.records]
+    entries.sort(key=itemgetter(0))  # the end of a window does not belong to it
+    numbers = count(1)
+    for (time, of), brackets in zip(entries, _brackets(entries, under.windows), strict=True):
+        if isinstance(of, Window):
+            yield Line(time, brackets, None, "window", "", f"{of.variation} · {'ends' if of.is_open else 'ended'}")
+        else:
+            details = " · ".join(filter(None, _details(of)))
+            yield Line(time, brackets, next(numbers), of.kind or "", of.fate.replace("_", " "), details, of.trace_id)
+
+
+def _brackets(entries: Sequence[tuple[datetime, RecordOfUnit | Window]], windows: Sequence[Window]) -> Iterator[str]:
+    """Yield the brackets beside each entry. Windows that overlap are side by side."""
+    lanes: list[list[tuple[int, int]]] = []
+    for window in windows:
+        begin = next(number for number, (time, _) in enumerate(entries) if time >= window.start)
+        end = next(number for number, (_, of) in enumerate(entries) if of is window)
+        free = next((lane for lane in lanes if lane[-1][1] < begin), None)
+        if free is None:
+            lanes.append(free := [])
+        free.append((begin, end))
+    for number in range(len(entries)):
+        beside = (next((each for each in lane if each[0] <= number <= each[1]), None) for lane in lanes)
+        yield "".join(
+            " " if not each else "┌" if number == each[0] else "└" if number == each[1] else "│" for each in beside
+        )
+
+
+def _details(record: RecordOfUnit) -> Iterator[str | None]:
+    yield f"{record.variation}, not the variation of its window" if record.mismatched else record.variation
+    if record.reason is not None:
+        yield record.flag_key if record.reason == "unknown_flag" else record.event
+        yield REASONS.get(record.reason, record.reason)
+    elif record.kind == "exposure":
+        yield ", ".join(filter(None, (record.model_route, record.prompt_version, record.retrieval_profile)))
+        yield "a fallback" if record.fallback_used else None
+        yield "the call failed" if record.failed else None
+    elif record.kind == "guardrail":
+        yield " ".join([record.guardrail or "", *map(yes_or_no, (record.values or {}).values())])
+        yield record.severity
+        yield "confirmed" if record.confirmed else "not confirmed"
+    else:
+        yield ", ".join(f"{name} {value:g}" for name, value in (record.values or {}).items()) or record.event

@@ -1,0 +1,1 @@
+"""Web pages: readouts, the overview, units and backtests."""

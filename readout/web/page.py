@@ -1,0 +1,76 @@
+"""The readout as a page: one HTML file that needs no network and no script."""
+
+from collections.abc import Iterator
+from importlib.resources import files
+from itertools import groupby
+from typing import Any, Final
+
+from jinja2 import Environment, FunctionLoader, StrictUndefined
+from markupsafe import Markup
+
+from contracts.flags import DIMENSIONS
+from readout import format as figures
+from readout import words
+from readout.observed import INCIDENTS
+from readout.result import FullReadout, MetricRow, Readout
+from readout.web.charts import MarginScale, course
+
+_TITLES: Final = dict(zip(DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
+
+
+def page(readout: Readout, home: str | None = None) -> str:
+    """Return the page of a readout; `home` is the address of the list of all flags."""
+    why, advice = words.advice(readout)
+    known = {"readout": readout, "home": home, "words": words, "why": why, "advice": advice}
+    if not isinstance(readout, FullReadout):
+        return from_template("page.html", **known)
+    return from_template(
+        "page.html",
+        **known,
+        several=len(readout.proposals) > 1,
+        metrics=[[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
+        scale=MarginScale(readout, readout.metrics),
+        segment_scale=MarginScale(readout, readout.segments),
+        curves=[[*curves] for _, curves in groupby(_curves(readout), key=lambda curve: curve["metric"])],
+        unequal=[words.CHECKS[each.name].lower() for each in readout.checks if not each.ok and each.name in INCIDENTS],
+        differing=next(_differing(readout), None),
+        DIMENSIONS=_TITLES,
+    )
+
+
+def message(title: str, text: str) -> str:
+    """Return a page that says one thing."""
+    return from_template("message.html", title=title, text=text)
+
+
+def from_template(template: str, **values: object) -> str:
+    """Return a template of this package with these values in it."""
+    environment = Environment(
+        loader=FunctionLoader(_text), autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
+    )
+    style = Markup(_text("page.css"))  # noqa: S704 - our own file
+    return environment.get_template(template).render(style=style, figures=figures, **values)
+
+
+def _text(name: str) -> str:
+    return files(__package__).joinpath(name).read_text("utf-8")
+
+
+def _differing(readout: FullReadout) -> Iterator[tuple[MetricRow, MetricRow]]:
+    """Yield the first metric of all units and of clean ones, where these alone would give another verdict."""
+    rows = {(row.name, row.variation): row for row in readout.metrics}
+    for clean in readout.clean:
+        row = rows[clean.name, clean.variation]
+        if row.verdict != clean.verdict and clean.effect is not None:
+            yield row, clean
+
+
+def _curves(readout: FullReadout) -> Iterator[dict[str, Any]]:
+    """Yield the course of each metric that has one, with its verdict of today."""
+    rows = {(row.name, row.variation): row for row in readout.metrics}
+    for trend in readout.trend:
+        row = rows[trend.name, trend.variation]
+        if drawn := course(trend.points, row.goal):
+            metric = figures.label(row.name, row.quantile)
+            label = f"{metric}, {row.variation}" if len(readout.proposals) > 1 else metric
+            yield {**drawn, "row": row, "metric": metric, "label": label}

@@ -1,0 +1,1 @@
+"""The commit protocol: manifests, their lineage, and the stored flag files."""

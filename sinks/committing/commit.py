@@ -1,0 +1,172 @@
+"""Commits a checkpoint or a compaction to the lake.
+
+The caller stages its files and computes the next manifest. Then the same three steps follow for both:
+
+1. *commit*: the manifest is created under the next number, and is in effect from this instant. A number is created only
+   once, so of two writers of a partition one is fenced, and publishes nothing.
+2. *publish*: the staged table files get their names in the tables, and files that they replace are deleted.
+3. *prune*: files that no manifest needs are deleted: segments retired ten minutes ago or earlier (queries may still
+   read newer ones), files of writers that can no longer commit, and all manifests but the newest two.
+
+Publish and prune can be repeated. After a crash the partition's next owner repeats them for the newest manifest, with
+`recover`. After a storage failure the same writer tries again; it first calls `Committer.earlier`, since the manifest
+of the failed attempt may exist.
+"""
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from contracts.errors import DamagedFile, Fenced, StorageUnavailable
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import Manifest, staging
+from sinks.formats import version_1
+from sinks.storage import WAY_OUT, Storage
+
+COMMIT_STEPS: Final = ("commit", "publish", "prune")
+
+MARKER: Final = "run-the-query-again-compacting"
+"""How the name of a marker begins; see `publish`. It comes after the names of table files."""
+
+_ATTEMPT: Final = re.compile(r"(\d{12})-[0-9a-f]+")
+"""Checkpoint and writer in the name of a file."""
+
+
+class Committer:
+    """Commits manifests for one worker; use a partition from one thread at a time."""
+
+    def __init__(self, storage: Storage, on_step: Callable[[str], None]) -> None:
+        """`on_step` is called with each of COMMIT_STEPS as it begins."""
+        self._storage = storage
+        self._on_step = on_step
+        self._unfinished: dict[int, tuple[str, Callable[[], None]]] = {}  # writer and `on_commit`, by partition
+
+    def commit(self, manifest: Manifest, on_commit: Callable[[], None] = lambda: None) -> None:
+        """Create the manifest, publish its files and prune. `on_commit` is called once the manifest exists.
+
+        Raises Fenced if another writer was first; then nothing has changed. After StorageUnavailable the manifest may
+        exist: call `earlier` before the next attempt.
+        """
+        self._unfinished[manifest.partition] = manifest.writer, on_commit
+        self._on_step("commit")
+        Lineage(self._storage, manifest.partition).commit(manifest)
+        self._unfinished[manifest.partition] = manifest.writer, lambda: None  # `earlier` must not call it again
+        on_commit()
+        self._on_step("publish")
+        publish(self._storage, manifest)
+        self._on_step("prune")
+        prune(self._storage, manifest)
+        if all(topic.closed_offset == topic.next_offset for topic in manifest.topics.values()):  # after each close
+            sweep(self._storage, manifest)
+        del self._unfinished[manifest.partition]
+
+    def earlier(self, base: Manifest) -> Manifest | None:
+        """Return the manifest that a failed attempt has created on top of `base`, published; None if there is none.
+
+        Raises Fenced if another writer has committed since.
+        """
+        if base.partition not in self._unfinished:
+            return None
+        newest = recover(self._storage, base.partition)
+        writer, on_commit = self._unfinished.pop(base.partition)
+        if newest is None or newest.seq <= base.seq:
+            return None
+        if (newest.seq, newest.writer) != (base.seq + 1, writer):
+            raise _fenced(newest)
+        on_commit()
+        return newest
+
+
+def recover(storage: Storage, partition: int) -> Manifest | None:
+    """Return the newest manifest, published and pruned; None if the partition has none."""
+    manifest = Lineage(storage, partition).newest()
+    if manifest is not None:
+        if manifest.schema_version == 1 and manifest.replaced:
+            prefix = staging(manifest.partition, manifest.seq, manifest.writer)
+            version_1.restore(storage, prefix, manifest.replaced)
+            stage_marker(storage, prefix)
+        publish(storage, manifest)
+        prune(storage, manifest)
+        sweep(storage, manifest)
+    return manifest
+
+
+@contextmanager
+def fencing(storage: Storage, base: Manifest) -> Iterator[None]:
+    """Raise Fenced in place of a storage error if another writer has committed on top of `base`.
+
+    It prunes files that `base` names, and staged ones. A file that is gone for another reason is a DamagedFile.
+    """
+    try:
+        yield
+    except (FileNotFoundError, StorageUnavailable) as error:
+        newest = Lineage(storage, base.partition).newest()
+        if newest is not None and newest.seq > base.seq:
+            raise _fenced(newest) from error
+        if isinstance(error, StorageUnavailable):
+            raise
+        raise DamagedFile(
+            f"{error.filename or error} is named by manifest {base.seq} of partition {base.partition} but is gone; "
+            f"{WAY_OUT}"
+        ) from error
+
+
+def stage_marker(storage: Storage, prefix: str) -> None:
+    """Stage the marker of a manifest that replaces files; `prefix` is that of all its staged files."""
+    storage.create_once(f"{prefix}.marker", b"Files of this directory are being replaced. Run the query again.\n")
+
+
+def publish(storage: Storage, manifest: Manifest) -> None:
+    """Give the staged table files their names in the tables, and delete those that they replace.
+
+    No storage changes several names at once. So while files of a directory are replaced, it has a marker: a file that
+    is not Parquet. A query that reads the directory fails with the marker's name, instead of reading a row twice or
+    missing it.
+
+    The marker is a staged file too, which is deleted before its copies are. So a writer that continues after another
+    one has published its manifest cannot leave a marker behind.
+    """
+    prefix = staging(manifest.partition, manifest.seq, manifest.writer)
+    staged = {file.name: str(file.staged) for file in manifest.unpublished()}
+    if not manifest.replaced:
+        storage.copy(staged)
+        return
+    directories = {name.rpartition("/")[0] for name in manifest.replaced}
+    markers = {
+        f"{directory}/{MARKER}-p{manifest.partition:05d}-{manifest.seq:012d}.parquet": f"{prefix}.marker"
+        for directory in directories
+    }
+    storage.copy(markers)
+    time.sleep(storage.listing_s)
+    storage.copy(staged)
+    storage.delete(*manifest.replaced)
+    storage.delete(f"{prefix}.marker")
+    time.sleep(storage.listing_s)
+    storage.delete(*markers)
+
+
+def prune(storage: Storage, manifest: Manifest) -> None:
+    """Delete the files named in the manifest that neither it nor running queries need any more."""
+    lingered = [file.name for file in manifest.retired if file.has_lingered(manifest.committed_at)]
+    staged = [str(file.staged) for file in manifest.unpublished()]
+    storage.delete(*lingered, *staged, Lineage(storage, manifest.partition).name(max(manifest.seq - 2, 0)))
+
+
+def sweep(storage: Storage, manifest: Manifest) -> None:
+    """Delete the files of writers that died or were fenced."""
+    named = {*manifest.live(), *(file.name for file in manifest.retired), *(file.name for file in manifest.archives)}
+    found = storage.list(*(f"{kind}/p{manifest.partition:05d}" for kind in ("segments", "archives", "staging")))
+    storage.delete(*(name for name in found if name not in named and _seq_of(name) <= manifest.seq))
+
+
+def _seq_of(name: str) -> int:
+    match = _ATTEMPT.search(name)
+    return int(match[1]) if match else 2**62  # not written by this software, so never deleted
+
+
+def _fenced(newest: Manifest) -> Fenced:
+    return Fenced(
+        f"partition {newest.partition}: another writer has committed checkpoint {newest.seq}; continuing from there"
+    )

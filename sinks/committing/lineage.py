@@ -1,0 +1,139 @@
+"""The manifests of a partition, which are numbered, and the identity of the lake.
+
+The writer that creates the next number owns the partition; there is no lock and no lease. A writer that was overtaken
+finds its number taken, or higher ones, and is fenced.
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from contracts.errors import DamagedFile, Fenced, LakeError
+from sinks.committing.manifest import SCHEMA_VERSION, Manifest
+from sinks.storage import Storage, parallel
+
+LAKE_FILE: Final = "lake.json"
+
+_MANIFEST: Final = re.compile(r"manifests/p(\d{5,})/(\d{12})\.json")
+
+
+class Lineage:
+    """The manifests of one partition.
+
+    Any number of writers and readers may use it at the same time; each call reads the storage.
+    """
+
+    def __init__(self, storage: Storage, partition: int) -> None:
+        self._storage = storage
+        self.partition = partition
+        self.directory = f"manifests/p{partition:05d}"
+
+    def name(self, seq: int) -> str:
+        return f"{self.directory}/{seq:012d}.json"
+
+    def seqs(self) -> list[int]:
+        """Return the numbers of the manifests that are kept, lowest first."""
+        matches = map(_MANIFEST.fullmatch, self._storage.list(self.directory))
+        return [int(match[2]) for match in matches if match]
+
+    def newest(self) -> Manifest | None:
+        """Return the manifest with the highest number, or None if the partition has none.
+
+        If it is pruned before it is read, there is a higher one. Anything else wrong with it is a `DamagedFile`.
+        """
+        missed = None
+        while seqs := self.seqs():
+            seq = seqs[-1]
+            try:
+                return self.at(seq)
+            except FileNotFoundError as error:
+                if seq == missed:
+                    raise DamagedFile(f"{self.name(seq)} is listed but cannot be opened; check its disk") from error
+                missed = seq
+        return None
+
+    def at(self, seq: int) -> Manifest:
+        """Return the manifest with this number.
+
+        `FileNotFoundError` if there is none, `DamagedFile` if its content is not what was written under that name.
+        """
+        name = self.name(seq)
+        manifest = Manifest.from_bytes(self._storage.read(name), name)
+        if (manifest.partition, manifest.seq) != (self.partition, seq):
+            raise DamagedFile(
+                f"{name} holds manifest {manifest.seq} of partition {manifest.partition}; restore it from a backup"
+            )
+        return manifest
+
+    def commit(self, manifest: Manifest) -> None:
+        """Make the manifest the newest, durably; `Fenced` if another writer was first.
+
+        After `Fenced`, the files staged for the manifest are not part of the lake. After `StorageUnavailable` they may
+        be: see `newest`.
+        """
+        name = self.name(manifest.seq)
+        if not self._storage.create_once(name, manifest.to_bytes()):
+            raise self._fenced(manifest.seq, manifest.seq)
+        newest = self.seqs()[-1]
+        if newest > manifest.seq:  # the number was free because the chain has long pruned it
+            self._storage.delete(name)
+            raise self._fenced(manifest.seq, newest)
+
+    def _fenced(self, seq: int, newest: int) -> Fenced:
+        return Fenced(
+            f"partition {self.partition}: checkpoint {seq} comes too late, another writer has committed {newest}; "
+            "recover from the newest manifest"
+        )
+
+
+def lineages(storage: Storage) -> list[Lineage]:
+    """Return the lineage of every partition that has a manifest, by partition."""
+    matches = map(_MANIFEST.fullmatch, storage.list("manifests"))
+    return [Lineage(storage, partition) for partition in sorted({int(match[1]) for match in matches if match})]
+
+
+def newest_manifests(storage: Storage, known: Iterable[Manifest] = ()) -> list[Manifest]:
+    """Return the newest manifest of every partition that has one, by partition.
+
+    Those `known` that are still the newest are not read again.
+    """
+    matches = filter(None, map(_MANIFEST.fullmatch, storage.list("manifests")))
+    newest = {int(match[1]): int(match[2]) for match in matches}  # the last of each partition
+    found = {manifest.partition: manifest for manifest in known if newest.get(manifest.partition) == manifest.seq}
+    changed = [Lineage(storage, partition) for partition in newest if partition not in found]
+    found |= {manifest.partition: manifest for manifest in parallel(Lineage.newest, changed) if manifest is not None}
+    return [manifest for _, manifest in sorted(found.items())]
+
+
+def open_lake(storage: Storage, new_id: Callable[[], str]) -> str:
+    """Return the lake's ID; create the lake with the ID `new_id()` if there is none.
+
+    Workers that create it at the same time return the same ID. Raises `DamagedFile` if the ID cannot be read.
+    """
+    try:
+        data = storage.read(LAKE_FILE)
+    except FileNotFoundError:
+        data = (json.dumps({"lake_id": new_id(), "schema_version": SCHEMA_VERSION}) + "\n").encode()
+    storage.create_once(LAKE_FILE, data)  # also if the lake exists: checks for conditional writes
+    return read_lake(storage)
+
+
+def read_lake(storage: Storage) -> str:
+    """Return the lake's ID. Raises `LakeError` if there is no lake or a later version wrote it, or `DamagedFile`."""
+    try:
+        data = storage.read(LAKE_FILE)
+    except FileNotFoundError as error:
+        raise LakeError(
+            f"no lake here: {error.filename or LAKE_FILE} is missing; set EVIDENCE_LAKE, or start a worker to create it"
+        ) from error
+    try:
+        body = json.loads(data)
+        lake_id, version = str(body["lake_id"]), int(body["schema_version"])
+    except (ValueError, TypeError, KeyError) as error:
+        raise DamagedFile(f"{LAKE_FILE} is damaged; restore it, or write the lake_id of any manifest to it") from error
+    if version > SCHEMA_VERSION:
+        raise LakeError(
+            f"the lake has schema version {version}, this software reads up to {SCHEMA_VERSION}; upgrade it"
+        )
+    return lake_id

@@ -1,0 +1,291 @@
+"""The manifest: the state of one partition after a checkpoint, as one small JSON file.
+
+Times are µs since the epoch. Ranges of offsets are half-open, `[first, next)`, unless a field says otherwise. The file
+contains the SHA-256 of its canonical form, so a changed byte is noticed before anything in it is used.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from typing import Final, Literal, Self
+
+from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_validator
+
+from contracts.errors import DamagedFile, LakeError
+from sinks.formats import version_1
+from sinks.storage import WAY_OUT, StoredFile
+
+LINGER: Final = 600_000_000
+"""How long a retired file stays for running queries, in µs."""
+
+SCHEMA_VERSION: Final = 2
+"""The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
+
+NO_TOPIC_ID: Final = "A" * 22
+"""What brokers report for a topic without an ID, as those from before Kafka 2.8 are until an upgrade gives them one."""
+
+Range = tuple[NonNegativeInt, NonNegativeInt]
+
+
+class _Part(BaseModel):
+    model_config = StoredFile.model_config
+
+
+class TopicState(_Part):
+    """How far one topic of the partition is read, and which topic it is."""
+
+    name: str
+    topic_id: str
+    partitions: int = Field(gt=0)
+    first_offset: NonNegativeInt
+    """Where the first checkpoint started: every offset in `[first_offset, next_offset)` is accounted for."""
+    next_offset: NonNegativeInt
+    closed_offset: NonNegativeInt
+    """The next offset at the last close, which has judged every event below it."""
+    undelivered: tuple[Range, ...] = ()
+    """Offsets without a record: control records, aborted and compacted ones. Older ranges are archived."""
+    removed: tuple[Range, ...] = ()
+    """Offsets whose rows were deleted on purpose; see `sinks.maintenance.rewriting`. Older ranges are archived."""
+
+    def is_topic(self, topic_id: str) -> bool:
+        """Return whether the topic that has this ID on the cluster can be the one that was read."""
+        return topic_id == self.topic_id or NO_TOPIC_ID in {topic_id, self.topic_id}
+
+    @model_validator(mode="after")
+    def _in_order(self) -> Self:
+        if not self.first_offset <= self.next_offset:
+            raise ValueError(f"topic {self.name}: next_offset is below first_offset")
+        for name, ranges in (("undelivered", self.undelivered), ("removed", self.removed)):
+            if ranges != merged(ranges):
+                raise ValueError(f"topic {self.name}: {name} ranges are not sorted and apart")
+            if ranges and not self.first_offset <= ranges[0][0] <= ranges[-1][1] <= self.next_offset:
+                raise ValueError(f"topic {self.name}: {name} ranges leave [first_offset, next_offset)")
+        return self
+
+
+class SegmentRef(StoredFile):
+    """A segment: an immutable file of events that were open when it was written."""
+
+    min_event_time: int
+    max_event_time: int
+    flags: dict[str, int]
+    """The latest event time of each flag key."""
+    offsets: dict[str, Range]
+    """The lowest and the highest offset of each topic, both included."""
+
+
+class ResidueRef(StoredFile):
+    """A file of closed windows."""
+
+    flags: dict[str, int]
+    """The latest window end of each flag key."""
+
+
+class FileRef(StoredFile):
+    """A table file."""
+
+    table: str
+    staged: str | None = None
+    """The name of the file until it is published as `name`; None in later manifests."""
+    columns: NonNegativeInt = 0
+    """How many columns it has; 0 if that is in the manifest's `columns`."""
+
+
+class ArchiveRef(StoredFile):
+    """A file with older entries of a list; see `sinks.committing.archives`."""
+
+    holds: Literal["files", "undelivered", "closes", "removed", "removals"]
+
+
+class Close(_Part):
+    """One close. With the topics and the contracts, its results depend on nothing else.
+
+    An audit needs it: whether an event is late depends on the close that first saw it.
+    """
+
+    seq: NonNegativeInt
+    """The number of its checkpoint."""
+    closed_through: int
+    """The watermark up to which it closed windows."""
+    allowed_lateness: int
+    """µs."""
+    allowed_earliness: int = 0
+    """µs; see `contracts.flags.ALLOWED_EARLINESS`. Closes of version 1 allowed none."""
+    everything: bool = False
+    """Whether it closed all other windows too, as at the end of the input."""
+    next_offsets: dict[str, NonNegativeInt]
+    """By topic: everything below was read when it ran."""
+
+
+class Removal(_Part):
+    """Rows that were deleted on purpose: when, by which rule and how many, but never whose."""
+
+    at: int
+    rule: str
+    """Such as `forget`."""
+    rows: dict[str, NonNegativeInt]
+    """By fate, as in `Manifest.totals`, and `open`."""
+
+
+class Retired(_Part):
+    """A file that later manifests do not name. It stays for a while: a running query may have read an older one."""
+
+    name: str
+    at: int
+    """When it was retired."""
+
+    def has_lingered(self, now: int) -> bool:
+        """Return whether running queries have had time to finish with it."""
+        return self.at + LINGER <= now
+
+
+class ContractUse(_Part):
+    """Which records one contract version validated."""
+
+    flag_key: str
+    offsets: dict[str, Range]
+    """The first and the last offset of each topic, both included."""
+
+
+class Horizon(_Part):
+    """How far a flag's events reach."""
+
+    longest_window: int
+    """µs, of all contract versions so far."""
+    decided_through: int = 0
+    """The event time up to which all events are decided that a close has seen; 0 before the first close."""
+    events_since: int = 0
+    """Events of windows that began earlier were deleted because of their age; 0 if none were."""
+    facts_since: int = 0
+    """The same for facts."""
+
+
+class Manifest(_Part):
+    """The state of a partition after a checkpoint."""
+
+    seq: NonNegativeInt
+    """The number of the checkpoint, counted for each partition."""
+    lake_id: str
+    partition: NonNegativeInt
+    schema_version: int = SCHEMA_VERSION
+    pipeline_version: str
+    group: str
+    writer: str
+    committed_at: int
+    topics: dict[str, TopicState]
+    """By kind of event."""
+    watermark: int | None = None
+    closed_through: int | None = None
+    strict_through: int = 0
+    """Windows that end by then take no early events: closes of version 1, which allowed none, may have closed them."""
+    segments: tuple[SegmentRef, ...] = ()
+    residue: tuple[ResidueRef, ...] = ()
+    files: tuple[FileRef, ...] = ()
+    """All table files of the partition, oldest first; older ones are archived."""
+    columns: dict[str, NonNegativeInt] = {}
+    """By table: how many columns the files of version 1 have, which do not say so themselves."""
+    replaced: tuple[str, ...] = ()
+    """Table files that disappear as this manifest publishes the merged files in their directories."""
+    archives: tuple[ArchiveRef, ...] = ()
+    closes: tuple[Close, ...] = ()
+    """All closes of the partition, oldest first; older ones are archived."""
+    retired: tuple[Retired, ...] = ()
+    contracts: dict[str, ContractUse] = {}
+    """By contract version."""
+    horizons: dict[str, Horizon] = {}
+    """By flag key."""
+    totals: dict[str, NonNegativeInt] = {}
+    """How many offsets have each fate since the first checkpoint."""
+    deleted_names: tuple[tuple[str, str], ...] = ()
+    """Kind and name of the events without a flag of which some were deleted because of their age."""
+    removals: tuple[Removal, ...] = ()
+    """Oldest first; older ones are archived."""
+
+    @property
+    def open_events(self) -> int:
+        """Number of offsets that were read and have no fate yet; segments may contain more events."""
+        read = sum(topic.next_offset - topic.first_offset for topic in self.topics.values())
+        return read - sum(count for fate, count in self.totals.items() if fate != "facts")
+
+    def live(self) -> frozenset[str]:
+        """Return the names of the segments and residue that the next close reads."""
+        return frozenset(file.name for file in (*self.segments, *self.residue))
+
+    def unpublished(self) -> tuple[FileRef, ...]:
+        """Return the table files that this checkpoint has staged, and that its writer or the next owner publishes."""
+        return tuple(file for file in self.files if file.staged is not None)
+
+    def published(self) -> tuple[FileRef, ...]:
+        """Return the table files as the next manifest names them: all published."""
+        return tuple(file.model_copy(update={"staged": None}) for file in self.files)
+
+    def successor(self, writer: str, now: int, retire: Iterable[str], **changes: object) -> Self:
+        """Return the next manifest, created at `now`: with the changes, and with these files retired."""
+        fields = {
+            "seq": self.seq + 1,
+            "schema_version": SCHEMA_VERSION,
+            "writer": writer,
+            "committed_at": now,
+            "files": self.published(),
+            "replaced": (),
+            "retired": (
+                *(file for file in self.retired if not file.has_lingered(self.committed_at)),
+                *(Retired(name=name, at=now) for name in sorted(retire)),
+            ),
+        }
+        return self.model_copy(update=fields | changes)
+
+    def to_bytes(self) -> bytes:
+        """Return the manifest as its JSON file, with its checksum."""
+        body = self.model_dump(mode="json")
+        return _canonical({**body, "sha256": hashlib.sha256(_canonical(body)).hexdigest()})
+
+    @classmethod
+    def from_bytes(cls, data: bytes, file: str) -> Self:
+        """Read a manifest's JSON file; `file` names it in errors.
+
+        `DamagedFile` if it is not what `to_bytes` wrote, `LakeError` if a later version of this software wrote it.
+        """
+        try:
+            body = json.loads(data)
+            claimed = body.pop("sha256")
+        except (ValueError, AttributeError, KeyError, TypeError) as error:
+            raise DamagedFile(f"{file} is no manifest: {WAY_OUT}") from error
+        text = _canonical(body)
+        if hashlib.sha256(text).hexdigest() != claimed:
+            raise DamagedFile(f"{file} was changed after it was written: {WAY_OUT}")
+        version = body.get("schema_version", 0)
+        if version > SCHEMA_VERSION:
+            raise LakeError(
+                f"{file} has schema version {version}, this software reads up to {SCHEMA_VERSION}; upgrade it"
+            )
+        if version == 1:
+            text = _canonical(version_1.upgraded(body))
+        try:
+            return cls.model_validate_json(text)
+        except ValidationError as error:
+            first = error.errors()[0]
+            place = ".".join(map(str, first["loc"]))
+            raise DamagedFile(f"{file} has a wrong {place or 'content'} ({first['msg']}): {WAY_OUT}") from error
+
+
+def staging(partition: int, seq: int, writer: str) -> str:
+    """Return the prefix of all files that a writer stages for a checkpoint."""
+    return f"staging/p{partition:05d}/{seq:012d}-{writer}"
+
+
+def merged(ranges: Iterable[Range]) -> tuple[Range, ...]:
+    """Return half-open ranges with the same offsets, sorted, disjoint, and none of them empty."""
+    result: list[Range] = []
+    for first, following in sorted(ranges):
+        if first >= following:
+            continue
+        if result and first <= result[-1][1]:
+            result[-1] = (result[-1][0], max(result[-1][1], following))
+        else:
+            result.append((first, following))
+    return tuple(result)
+
+
+def _canonical(body: Mapping[str, object]) -> bytes:
+    return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()

@@ -1,0 +1,1 @@
+"""The file formats of the lake: Parquet tables and segments."""

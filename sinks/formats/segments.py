@@ -1,0 +1,199 @@
+"""The files that a later close reads: segments of open events, and the residue of closed windows.
+
+They are written under their final names, since readers find them only through a manifest. Each row has a hash of its
+unit ID, by which a close finds the events of a unit among millions: that takes a third of comparing texts.
+
+The format is Arrow's own, since a close reads few columns of many files: that takes a third of the time of Parquet, and
+writing half of it. The files are half as large again.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+from typing import Any, Final, TypeAlias, TypeVar
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.columns import EVENT, TIMESTAMP
+from contracts.placement import unit_hashes
+from sinks.committing.manifest import ResidueRef, SegmentRef
+from sinks.formats import version_1
+from sinks.formats.parquet import BUFFER_BYTES, Stamp, gathered
+from sinks.storage import Storage, StoredFile
+
+UNIT_HASH: Final = pa.field("unit_hash", pa.uint64(), nullable=False)
+
+SEGMENT: Final = EVENT.append(UNIT_HASH)
+"""The columns of a segment."""
+
+RESIDUE: Final = pa.schema(
+    [
+        *(EVENT.field(name) for name in ("flag_key", "unit_id", "variation")),
+        pa.field("window_start", TIMESTAMP, nullable=False),
+        pa.field("window_end", TIMESTAMP, nullable=False),
+        UNIT_HASH,
+    ]
+)
+"""The columns of residue."""
+
+Batch: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
+"""Returns some columns of a few thousand rows."""
+
+
+_F = TypeVar("_F", SegmentRef, ResidueRef)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The rows of a segment or of residue, in a file or in memory."""
+
+    batches: Sequence[Batch]
+    rows: int
+    since: int = 0
+    """No event is before this time, in µs."""
+
+    def tables(self, columns: Sequence[str]) -> Iterator[pa.Table]:
+        """Yield some columns of all rows, a batch at a time."""
+        for batch in self.batches:
+            yield pa.Table.from_batches([batch(columns)])
+
+
+_BATCH_ROWS: Final = 32_768
+"""Read at once. More save little where all rows are read, and are a waste where few are due."""
+
+_BATCH_BYTES: Final = 32 * 2**20
+"""Large rows are read in smaller batches, which take no more memory."""
+
+_OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
+"""lz4 takes 0.4 µs and 80 bytes an event; without compression it is 0.2 µs and 440 bytes."""
+
+
+def in_memory(rows: pa.Table) -> Source:
+    """Return rows of `SEGMENT` or `RESIDUE` as a source."""
+    return Source([batch.select for batch in rows.to_batches()], len(rows))
+
+
+def stored(file: StoredFile, place: str | pa.BufferReader) -> Source:
+    """Return the rows of a segment or of residue, given what `Storage.source` returns for it.
+
+    The file stays open for as long as the source is used. Columns that it lacks are null.
+    """
+    schema, since = (SEGMENT, file.min_event_time) if isinstance(file, SegmentRef) else (RESIDUE, 0)
+    rows = version_1.ParquetRows(place, schema) if version_1.wrote(file.name) else _ArrowRows(place)
+
+    def read(number: int, columns: Sequence[str]) -> pa.RecordBatch:
+        found = rows.read(number, [name for name in columns if name in rows.names])
+        if found.num_columns == len(columns):
+            return found
+        some = {name: pa.nulls(len(found), schema.field(name).type) for name in columns if name not in rows.names}
+        arrays = [some[name] if name in some else found[name] for name in columns]
+        return pa.RecordBatch.from_arrays(arrays, schema=pa.schema([schema.field(name) for name in columns]))
+
+    return Source([partial(read, number) for number in range(rows.batches)], file.rows, since)
+
+
+class _ArrowRows:
+    def __init__(self, place: str | pa.BufferReader) -> None:
+        self._place = pa.OSFile(place) if isinstance(place, str) else place
+        whole = pa.ipc.open_file(self._place)
+        self.names = whole.schema.names
+        self.batches = whole.num_record_batches
+        self._readers: dict[tuple[str, ...], pa.RecordBatchFileReader] = {}
+
+    def read(self, number: int, columns: Sequence[str]) -> pa.RecordBatch:
+        wanted = tuple(columns)
+        if wanted not in self._readers:
+            options = pa.ipc.IpcReadOptions(included_fields=[*map(self.names.index, wanted)], use_threads=False)
+            self._readers[wanted] = pa.ipc.open_file(self._place, options=options)
+        return self._readers[wanted].get_batch(number).select(columns)
+
+
+def hashed(rows: pa.Table) -> pa.Table:
+    """Return the rows as files have them, with the hash of each unit."""
+    hashes = [unit_hashes(chunk) for chunk in rows["unit_id"].chunks]
+    return rows.append_column(UNIT_HASH, pa.chunked_array(hashes, UNIT_HASH.type))
+
+
+def write_segment(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0) -> SegmentRef | None:
+    """Write the events of all pieces, rows of `SEGMENT`, in their order as a durable segment.
+
+    Returns None, and writes no file, if there are no rows. `part` distinguishes the segments of one checkpoint. The
+    memory it takes is that of the largest piece, or of a batch.
+    """
+    ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
+    written = _write(storage, f"{stamp.segment}-{part}.arrow", pieces, SEGMENT, ["flag_key", "topic"], ends)
+    if written is None:
+        return None
+    file, spans = written
+    offsets = spans.group_by("topic").aggregate([("offset_min", "min"), ("offset_max", "max")])
+    return SegmentRef(
+        **dict(file),
+        min_event_time=pc.min(spans["event_time_min"]).value,
+        max_event_time=pc.max(spans["event_time_max"]).value,
+        flags=_latest(spans, "event_time_max"),
+        offsets={topic: (first, last) for topic, first, last in zip(*offsets.to_pydict().values(), strict=True)},
+    )
+
+
+def write_residue(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0) -> ResidueRef | None:
+    """Write closed windows, rows of `RESIDUE`, as `write_segment` does events."""
+    name = f"{stamp.segment}-{part}.residue.arrow"
+    written = _write(storage, name, pieces, RESIDUE, ["flag_key"], [("window_end", "max")])
+    return written and ResidueRef(**dict(written[0]), flags=_latest(written[1], "window_end_max"))
+
+
+def write_again(
+    storage: Storage,
+    files: Iterable[_F],
+    stamp: Stamp,
+    which: Callable[[_F], bool],
+    rest: Callable[[pa.Table], pa.Table] = lambda rows: rows,
+) -> tuple[_F, ...]:
+    """Return segments or residue with some of them written again: those `which` holds for, with the `rest` of rows."""
+    found: list[Any] = []
+    for part, file in enumerate(files):
+        if which(file):
+            schema, write = (SEGMENT, write_segment) if isinstance(file, SegmentRef) else (RESIDUE, write_residue)
+            rows = stored(file, storage.source(file)).tables(schema.names)
+            found.append(write(storage, map(rest, rows), stamp, part))
+        else:
+            found.append(file)
+    return tuple(filter(None, found))
+
+
+def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residue
+    storage: Storage,
+    name: str,
+    pieces: Iterable[pa.Table],
+    schema: pa.Schema,
+    keys: list[str],
+    ends: list[tuple[str, str]],
+) -> tuple[StoredFile, pa.Table] | None:
+    """Write the rows; return the file and the `ends` of its rows by `keys`, or None if there are no rows."""
+    groups = gathered(pieces, _BATCH_ROWS, _BATCH_BYTES)
+    first = next(groups, None)
+    if first is None:
+        return None
+    rows, found, before = 0, [], schema.empty_table()
+    with (
+        storage.write(name) as sink,
+        pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,
+        pa.ipc.new_file(buffer, schema, options=_OPTIONS) as file,
+    ):
+        for group in chain([first], groups):
+            # The dictionary of a file can only grow, so each group begins with that of the one before.
+            before = pa.concat_tables([before.slice(length=0), group.combine_chunks()]).unify_dictionaries()
+            for batch in filter(len, before.to_batches(_BATCH_ROWS)):
+                file.write_batch(batch)
+            found.append(group.group_by(keys, use_threads=False).aggregate(ends))
+            rows += len(group)
+    return sink.file(name, rows), pa.concat_tables(found).unify_dictionaries()
+
+
+def _latest(rows: pa.Table, time: str) -> dict[str, int]:
+    """Return the latest time of each flag key, in µs."""
+    latest = rows.group_by("flag_key", use_threads=False).aggregate([(time, "max")])
+    flags, times = latest["flag_key"].to_pylist(), latest[f"{time}_max"].cast(pa.int64()).to_pylist()
+    return dict(sorted(zip(flags, times, strict=True)))

@@ -1,0 +1,187 @@
+"""The Parquet tables of the lake: their schemas, and the files that checkpoints write.
+
+A table has a directory for each day (UTC), `tables/<table>/dt=YYYY-MM-DD/`. Its files are sorted by flag key and time,
+and never change; a compaction replaces many by one. The metadata of a file names the checkpoint that wrote it.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import date, timedelta
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.columns import EVENT, TIMESTAMP, utf8
+from contracts.durations import DAY
+from contracts.flags import DIMENSIONS
+from sinks.committing.manifest import FileRef
+from sinks.formats.parquet import Stamp, write_parquet
+from sinks.storage import Storage, StoredFile
+
+_text = pa.string()
+
+
+def _must(name: str, kind: pa.DataType) -> pa.Field:
+    return pa.field(name, kind, nullable=False)
+
+
+def _texts(*names: str) -> list[pa.Field]:
+    return [_must(name, _text) for name in names]
+
+
+def _like_events(*names: str) -> list[pa.Field]:
+    """Return columns that decoded events have too."""
+    return [utf8(EVENT).field(name) for name in names]
+
+
+_PARTITION: Final = _must("partition", pa.int32())
+_NUMBERS: Final = pa.map_(_text, pa.float64())
+
+FACTS: Final = pa.schema(
+    [
+        _must("flag_key", _text),
+        pa.field("experiment_key", _text),
+        *_texts("unit_id", "assignment_unit", "variation"),
+        pa.field("state", _text),
+        *(_must(name, TIMESTAMP) for name in ("window_start", "window_end", "last_exposure_at")),
+        *(_must(name, pa.int64()) for name in ("exposures", "fallbacks", "failures")),
+        *_texts(*DIMENSIONS),
+        *(_must(name, pa.int64()) for name in ("outcomes", "guardrails")),
+        _must("metrics", _NUMBERS),
+        _must("flags", pa.list_(_text)),
+        _must("clean", pa.bool_()),
+        _must("attributes", pa.map_(_text, _text)),
+        _must("contract_version", _text),
+        _PARTITION,
+        _must("checkpoint", pa.int64()),
+    ]
+)
+
+EVENTS: Final = pa.schema(
+    [
+        *_texts("flag_key", "unit_id", "fact_variation"),
+        _must("window_start", TIMESTAMP),
+        *_like_events("kind", "topic"),
+        _PARTITION,
+        *_like_events("offset", "event", "event_time", "variation"),
+        _must("mismatched", pa.bool_()),
+        _must("values", _NUMBERS),
+        *_like_events(*DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
+        *_like_events("contract_version", "trace_id"),
+    ]
+)
+
+UNJOINED: Final = pa.schema(
+    [
+        *_texts("reason", "topic"),
+        _PARTITION,
+        *_like_events("offset", "event_time"),
+        *_texts("flag_key", "unit_id", "variation", "value", "contract_version"),
+    ]
+)
+
+REFUSED: Final = pa.schema(
+    [
+        *_texts("reason", "stage", "topic"),
+        _PARTITION,
+        *_like_events("offset", "record_time"),
+        *(pa.field(name, _text) for name in ("flag_key", "variation", "unit_id")),
+    ]
+)
+
+UNIT_EVENTS: Final = pa.schema(
+    [
+        *_like_events("unit_id", "kind", "event", "event_time", "event_id"),
+        _must("values", _NUMBERS),
+        *_like_events("guardrail", "severity", "confirmed", "attributes", "topic"),
+        _PARTITION,
+        *_like_events("offset", "record_time"),
+    ]
+)
+
+TABLES: Final = {
+    "facts": FACTS,
+    "events": EVENTS,
+    "unjoined": UNJOINED,
+    "refused": REFUSED,
+    "unit_events": UNIT_EVENTS,
+}
+"""The tables that checkpoints write, by name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """The time whose day decides the directory of a row, and the columns that files are sorted by."""
+
+    day: str
+    by: tuple[str, ...]
+
+
+ORDERS: Final = {
+    "facts": Order("window_start", ("flag_key", "window_start")),
+    "events": Order("window_start", ("flag_key", "kind", "event_time")),  # mixed kinds take twice the space
+    "unjoined": Order("event_time", ("flag_key", "event_time")),
+    "refused": Order("record_time", ("record_time",)),
+    "unit_events": Order("record_time", ("kind", "event", "event_time")),  # a metric reads one event
+}
+
+
+def stage_table(storage: Storage, table: str, rows: pa.Table, stamp: Stamp, part: int = 0) -> tuple[FileRef, ...]:
+    """Write the rows of one table to the staging directory of their checkpoint, one durable file a day.
+
+    Several parts of a table in one checkpoint are numbered from 0. Without rows, no file is written. `ValueError` if
+    the rows do not have the schema of the table. Rows in the table's order are written as they are; sorting others
+    costs about as much as writing them.
+    """
+    files = []
+    for day, of_day in partition_by_day(rows, ORDERS[table]):
+        place = f"{table}/dt={day.isoformat()}/{stamp.file}{f'.{part}' if part else ''}.parquet"
+        staged = f"{stamp.staging}.{table}.{day.isoformat()}.{part}.parquet"
+        written = write_parquet(storage, staged, of_day, TABLES[table], stamp)
+        files.append(staged_file(table, f"tables/{place}", written))
+    return tuple(files)
+
+
+def staged_file(table: str, name: str, written: StoredFile) -> FileRef:
+    """Return a new table file that will be published under this name."""
+    return FileRef(
+        **dict(written) | {"table": table, "name": name, "staged": written.name, "columns": len(TABLES[table])}
+    )
+
+
+def day_of(file: FileRef) -> int:
+    """Return when the day (UTC) of a table file begins, in µs."""
+    return (date.fromisoformat(file.name.split("/")[2].removeprefix("dt=")) - _EPOCH).days * DAY
+
+
+def partition_by_day(rows: pa.Table, order: Order) -> Iterator[tuple[date, pa.Table]]:
+    """Yield each day (UTC) that has rows, in order, with its rows in the order of the table."""
+    if not rows.num_rows:
+        return
+    days = _ranks(rows[order.day]) // DAY
+    first = int(days.min())
+    # Small numbers are sorted ten times as fast as large ones, except times, which come nearly in order.
+    keys = [_small(days - first), *(_ranks(rows[name]) for name in order.by)]
+    indices = np.lexsort(keys[::-1])
+    if (np.diff(indices) != 1).any():
+        rows, days = rows.combine_chunks().take(pa.array(indices)), days[indices]
+    starts = np.flatnonzero(np.diff(days, prepend=days[0] - 1))
+    for start, end in zip(starts, [*starts[1:], len(days)], strict=True):
+        yield _EPOCH + timedelta(days=int(days[start])), rows.slice(start, end - start)
+
+
+_EPOCH: Final = date(1970, 1, 1)
+
+
+def _ranks(column: pa.ChunkedArray) -> np.ndarray[tuple[int], np.dtype[Any]]:
+    """Return numbers in the same order as the times or texts; those of times are µs."""
+    if pa.types.is_timestamp(column.type):
+        return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
+    codes = column.combine_chunks().dictionary_encode()
+    ranks = np.argsort(np.argsort(np.array(codes.dictionary.to_pylist(), dtype=object)))
+    return _small(ranks)[codes.indices.to_numpy()]  # type: ignore[no-any-return]
+
+
+def _small(numbers: np.ndarray[tuple[int], np.dtype[np.int64]]) -> np.ndarray[tuple[int], np.dtype[Any]]:
+    return numbers.astype(np.min_scalar_type(int(numbers.max(initial=0))))

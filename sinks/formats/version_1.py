@@ -1,0 +1,78 @@
+"""Version 1, of the releases 0.0.1 and 0.0.2, which wrote two formats under one number.
+
+In both, no window took outcomes from before its start. That of 0.0.2 is version 2 otherwise. In that of 0.0.1,
+
+- a manifest may say that a circuit breaker stopped the partition, and has no time for flags without a close;
+- segments and residue are Parquet, without the hashes of units;
+- facts lack `failures`, `partition` and `checkpoint`.
+"""
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from contracts.placement import unit_hashes
+
+if TYPE_CHECKING:
+    from sinks.storage import Storage
+
+_COLUMNS: Final = {True: (21, 21, 10, 6), False: (24, 22, 10, 8)}
+"""How many columns the table files have, by whether 0.0.1 wrote them."""
+
+_WRITER: Final = r"p(\d{5,})-(\d{12})-[0-9a-f.]+\.parquet$"
+
+MISSING: Final[Mapping[str, Mapping[str, str]]] = {
+    "facts": {
+        "failures": "0",
+        "partition": f"regexp_extract(filename, '{_WRITER}', 1)::INTEGER",
+        "checkpoint": f"regexp_extract(filename, '{_WRITER}', 2)::BIGINT",
+    }
+}
+"""The values of columns that some table files lack, in DuckDB's SQL."""
+
+
+def upgraded(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a manifest as version 2 has them."""
+    horizons = {
+        flag: {**horizon, "decided_through": horizon["decided_through"] or 0}
+        for flag, horizon in manifest["horizons"].items()
+    }
+    columns = dict(zip(("facts", "events", "unjoined", "refused"), _COLUMNS["stopped" in manifest], strict=True))
+    changes = {"horizons": horizons, "strict_through": manifest["closed_through"] or 0, "columns": columns}
+    return {name: value for name, value in manifest.items() if name != "stopped"} | changes
+
+
+def restore(storage: "Storage", staging: str, replaced: Collection[str]) -> None:
+    """Give table files their names back that a compaction of 0.0.1 has left in `staging`, the prefix of its files.
+
+    Where a file system cannot exchange two directories, as NFS, a worker that died between two renames left them there.
+    """
+    swapped = f"{staging}/swapped"
+    names = {re.sub(r"/old\d+/", "/", name).removeprefix(f"{swapped}/"): name for name in storage.list(swapped)}
+    storage.copy({name: left for name, left in names.items() if "/old" in left and name not in replaced})
+
+
+def wrote(name: str) -> bool:
+    """Return whether 0.0.1 wrote this segment or residue."""
+    return name.endswith(".parquet")
+
+
+class ParquetRows:
+    """A segment or residue in Parquet, read a row group at a time."""
+
+    def __init__(self, place: str | pa.BufferReader, schema: pa.Schema) -> None:
+        """Open the file; `schema` has the types of its columns."""
+        self._file = pq.ParquetFile(place)
+        self._schema = schema
+        self.names = [*self._file.schema_arrow.names, "unit_hash"]
+        self.batches = self._file.num_row_groups
+
+    def read(self, number: int, columns: Sequence[str]) -> pa.RecordBatch:
+        """Return some columns of a row group."""
+        rows = self._file.read_row_group(number, [*columns, "unit_id"], use_threads=False).combine_chunks()
+        hashes = pa.chunked_array([unit_hashes(rows["unit_id"].chunk(0))])
+        rows = rows.append_column("unit_hash", hashes).select(columns)
+        return rows.cast(pa.schema([self._schema.field(name) for name in columns])).to_batches()[0]

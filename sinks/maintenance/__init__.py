@@ -1,0 +1,1 @@
+"""Rewrites committed files: compaction, retention, forgetting, upgrades and the Delta log."""

@@ -1,0 +1,215 @@
+"""Merges small table files of past days into few large ones, while others read and write the lake.
+
+Each close writes a file for each table, day and partition. A compaction merges those of one partition, table and day up
+to `TARGET` bytes. It is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`):
+
+1. *stage*: each small file is verified against its CRC-32; the rows of all are sorted and written to one new file in
+   the staging directory.
+2. *commit*: the manifest lists the new files in place of the small ones, and names those as `replaced`.
+3. *publish*: in each directory the new file replaces the small ones. Meanwhile the directory has a file that is not
+   Parquet, so that queries fail.
+4. *prune*: as for a checkpoint.
+
+So a query may fail while files are replaced under it, but never returns a wrong answer. `evidence query` runs it again;
+with other tools, do so yourself.
+"""
+
+import glob
+import os
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import accumulate
+from tempfile import gettempdir
+from typing import Final
+
+import duckdb
+import pyarrow as pa
+
+from contracts.durations import DAY
+from contracts.errors import DamagedFile, StorageUnavailable
+from sinks.committing.manifest import FileRef, Manifest
+from sinks.formats import version_1
+from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of
+from sinks.formats.tables import ORDERS, TABLES, day_of, staged_file
+from sinks.maintenance.rewriting import NewFiles, Rewriter
+from sinks.query.sql_text import literal, parquet_rows, quoted, selected
+from sinks.storage import WAY_OUT, Storage, parallel
+
+TARGET: Final = 64 << 20
+"""Bytes of a merged file, about three million facts. Files of half that size and more are left alone."""
+
+FEWEST: Final = 4
+"""Number of files of a table and day from which merging is worth it."""
+
+_FACTOR: Final = 4  # a file this many times as large as all smaller ones together is not merged with them
+_ROUND_BYTES: Final = TARGET  # in one compaction: some seconds of work, at 2 to 3 µs a row
+_ROUND_FILES: Final = 2_000  # in one compaction: its manifest names them, 80 bytes each
+_THREADS: Final = 1  # leaves the other cores to reading and checkpoints
+
+Group = tuple[FileRef, ...]
+"""Files of one table and day that are merged into one."""
+
+
+def decided_through(manifest: Manifest) -> int:
+    """Return the time up to which the events of all flags are decided, in µs: no window that began by then is open."""
+    return min((horizon.decided_through for horizon in manifest.horizons.values()), default=0)
+
+
+def groups_to_merge(files: Iterable[FileRef], through: int, fewest: int = FEWEST) -> list[Group]:
+    """Return what to merge, oldest first, at most one group a table and day.
+
+    Of days that ended by `through` (µs), a group has at least `fewest` files and about `TARGET` bytes at most, smallest
+    files first. A file is left out while it is much larger than all smaller ones together. So a few late rows do not
+    rewrite a whole day, and the times that a row is rewritten grow with the logarithm of the number of files.
+
+    Tables by day of arrival may get a file from each checkpoint, so theirs are merged on the same day, too. Files that
+    lack columns are written again, of any day, size and number.
+    """
+    days: dict[tuple[int, str], list[FileRef]] = {}
+    for file in files:
+        days.setdefault((day_of(file), file.table), []).append(file)
+    groups = []
+    for (day, table), found in sorted(days.items()):
+        if narrow := [file for file in found if lacks_columns(file)]:
+            groups.append(_smallest(narrow))
+        elif ORDERS[table].day == "record_time" or day + DAY <= through:
+            alike = _alike([file for file in found if file.size * 2 < TARGET])
+            groups += [alike] if len(alike) >= fewest else []
+    return groups
+
+
+def lacks_columns(file: FileRef) -> bool:
+    """Return whether an earlier version wrote the file, when its table had fewer columns."""
+    return file.columns < len(TABLES[file.table])
+
+
+def _alike(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
+    """Return the smallest files, up to TARGET bytes in all, without those much larger than all smaller ones."""
+    alike = [*_smallest(files)]
+    smaller = sum(file.size for file in alike)
+    while alike:
+        smaller -= alike[-1].size
+        if alike[-1].size <= _FACTOR * smaller:
+            break
+        alike.pop()
+    return tuple(alike)
+
+
+def _smallest(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
+    """Return the smallest files, up to TARGET bytes in all, at least one."""
+    ordered = sorted(files, key=lambda file: (file.size, file.name))
+    sums = [*accumulate(file.size for file in ordered)]
+    return tuple(ordered[: max(bisect_right(sums, TARGET), 1)])
+
+
+class Compactor:
+    """Compacts any partition. A call blocks for as long as disks take, some seconds of work at most.
+
+    Use one partition from one thread at a time, and not while it has a checkpoint running.
+    """
+
+    def __init__(  # noqa: PLR0913 - what the worker provides, one argument each
+        self,
+        storage: Storage,
+        *,
+        clock: Callable[[], int],
+        new_id: Callable[[], str],
+        memory_limit: str = "1GB",
+        fewest: int = FEWEST,
+        on_step: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        """`clock`, `new_id` and `on_step` are as for a `Checkpointer`, with `steps("compact")`.
+
+        DuckDB sorts in `memory_limit`, and on disk beyond it. `fewest` files of a table and day are merged.
+        """
+        self._storage = storage
+        self._memory_limit = memory_limit
+        self._fewest = fewest
+        self._rewriter = Rewriter(storage, "compact", clock, new_id, on_step)
+
+    def compact(self, base: Manifest) -> Manifest | None:
+        """Merge some files of decided days; return the new manifest, or None if there is nothing to merge.
+
+        `base` is the newest manifest, published. Raises what `Rewriter.rewrite` raises.
+        """
+
+        def change(files: Sequence[FileRef]) -> NewFiles | None:
+            groups = _some(groups_to_merge(files, decided_through(base), self._fewest))
+            if not groups:
+                return None
+            stamp = self._rewriter.stage(base)
+            new = [_merged(self._storage, group, stamp, self._memory_limit) for group in groups]
+            replaced = {file.name for group in groups for file in group}
+            others = (file for file in files if file.name not in replaced)
+            return NewFiles(stamp, base.segments, base.residue, [*others, *new])
+
+        return self._rewriter.rewrite(base, change)
+
+
+def _some(groups: Sequence[Group]) -> list[Group]:
+    """Return the first groups, as many as one compaction takes, at least one."""
+    some: list[Group] = []
+    size = files = 0
+    for group in groups:
+        size += sum(file.size for file in group)
+        files += len(group)
+        if some and (size > _ROUND_BYTES or files > _ROUND_FILES):
+            break
+        some.append(group)
+    return some
+
+
+def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> FileRef:
+    """Write the rows of these published files of one table and day to one staged file; return it.
+
+    Each file is verified against its CRC-32 first. The new file is named after the newest checkpoint that wrote one of
+    them, and after the writer of `stamp`; its metadata covers their offsets. Raises `FileNotFoundError` for a missing
+    file, `DamagedFile` for a changed one, and `StorageUnavailable` if memory or disk space runs out.
+    """
+    first = files[0]
+    sources = parallel(storage.source, files)
+    own = stamp_in_place_of({file.name: source for file, source in zip(files, sources, strict=True)}, stamp)
+    directory = first.name.rpartition("/")[0]
+    staged = f"{stamp.staging}.{first.table}.{directory.rpartition('=')[2]}.parquet"
+    rows, expected = 0, sum(file.rows for file in files)
+    with (
+        _resource_errors(memory_limit),
+        storage.write(staged) as sink,
+        parquet_writer(sink, TABLES[first.table], own) as writer,
+    ):
+        for some in _sorted_rows(first.table, sources, memory_limit):
+            writer.write_table(some, row_group_size=ROW_GROUP_ROWS)
+            rows += len(some)
+    if rows != expected:
+        raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {WAY_OUT}")
+    return staged_file(first.table, f"{directory}/{own.file}.parquet", sink.file(staged, rows))
+
+
+def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Iterator[pa.Table]:
+    schema = TABLES[table]
+    config: dict[str, str | int | bool] = {"threads": _THREADS, "memory_limit": memory_limit}
+    config |= {"autoinstall_known_extensions": False, "preserve_insertion_order": False}
+    config["temp_directory"] = f"{gettempdir()}/evidence-duckdb-{os.getpid()}"  # DuckDB creates it if it needs it
+    with duckdb.connect(config=config) as connection:
+        connection.execute("SET TimeZone = 'UTC'")
+        columns = selected(schema, version_1.MISSING.get(table, {}))
+        files = parquet_rows(f"[{', '.join(literal(glob.escape(path)) for path in sources)}]", schema)
+        query = f"SELECT {columns} FROM {files} ORDER BY {', '.join(map(quoted, ORDERS[table].by))}"  # noqa: S608 - the names are ours
+        for batch in connection.sql(query).to_arrow_reader(ROW_GROUP_ROWS):
+            yield pa.Table.from_batches([batch]).cast(schema)
+
+
+@contextmanager
+def _resource_errors(memory_limit: str) -> Iterator[None]:
+    try:
+        yield
+    except duckdb.OutOfMemoryException as error:
+        raise StorageUnavailable(
+            f"a compaction does not fit into {memory_limit} of memory; raise EVIDENCE_MEMORY_LIMIT"
+        ) from error
+    except duckdb.IOException as error:
+        why = str(error).partition("\n")[0]
+        raise StorageUnavailable(
+            f"a compaction cannot read or spill: {why}; free space there, or name a larger disk in TMPDIR"
+        ) from error

@@ -1,0 +1,1 @@
+"""The DuckDB views of the lake; `sinks.views` connects to them."""

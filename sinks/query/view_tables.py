@@ -1,0 +1,85 @@
+"""What manifests and contracts say, as rows of the tables that `views.sql` creates."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import groupby, pairwise
+from operator import itemgetter
+from typing import Any, Final
+
+import pyarrow as pa
+
+from contracts.flags import DIMENSIONS, UNUSED_STATES, Contract
+from sinks.committing.archives import Ranges, ranges, removals
+from sinks.committing.manifest import Manifest
+from sinks.storage import Storage, parallel
+
+Rows = list[dict[str, Any]]
+"""They may have more than the columns of their table."""
+
+_BEGINNING: Final = -(2**62)  # µs; before and after all event times
+_END: Final = 2**62
+
+
+def manifest_tables(storage: Storage, manifests: Sequence[Manifest], files: frozenset[str]) -> dict[str, Rows]:
+    """Return the rows about partitions; `files` are the table files that exist."""
+    return {
+        "manifests": [
+            dict(each)
+            | {
+                "segments": len(each.segments),
+                "segment_rows": sum(file.rows for file in each.segments),
+                "unpublished": sum(file.name not in files for file in each.unpublished()),
+            }
+            for each in manifests
+        ],
+        "topics": [
+            dict(topic) | {"topic": topic.name, "partition": each.partition, "kind": kind}
+            for each in manifests
+            for kind, topic in each.topics.items()
+        ],
+        "removals": [
+            {"removed_at": removal.at, "rule": removal.rule, "partition": each.partition, "fate": fate, "rows": count}
+            for each in manifests
+            for removal in removals(storage, each)
+            for fate, count in removal.rows.items()
+        ],
+        "retention": [*_retention(manifests)],
+        "source.deleted_names": [
+            {"kind": kind, "name": name} for each in manifests for kind, name in each.deleted_names
+        ],
+    }
+
+
+def range_table(storage: Storage, manifests: Sequence[Manifest], holds: Ranges) -> pa.Table:
+    """Return the undelivered or removed ranges of all partitions; there may be millions."""
+    found = parallel(partial(ranges, storage, holds=holds), manifests)
+    partitions = [pa.repeat(each.partition, len(some)) for each, some in zip(manifests, found, strict=True)]
+    return pa.concat_tables(found).add_column(1, "partition", pa.chunked_array(partitions))
+
+
+def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) -> dict[str, Rows]:
+    """Return the rows about versions of contracts; `epochs` has the epoch of each."""
+    tables: dict[str, Rows] = {"source.contracts": [], "source.routes": [], "source.states": []}
+    for each in contracts:
+        of = {"contract_version": each.version}
+        names = ("flag_key", "experiment_key", "text", "unit", "eligible_segment", "exclusions")
+        contract = {name: getattr(each, name) for name in names}
+        tables["source.contracts"].append(of | contract | {"epoch": epochs[each.version]})
+        for name, route in each.variations.items():
+            what = {dimension: getattr(route, dimension) for dimension in DIMENSIONS}
+            tables["source.routes"].append(of | what | {"variation": name})
+        entries = [(None, _BEGINNING), *each.states, (None, _END)] if each.states else []
+        for (state, since), (_, until) in pairwise(entries):
+            is_wrong = state in UNUSED_STATES
+            tables["source.states"].append(of | {"state": state, "since": since, "until": until, "is_wrong": is_wrong})
+    return tables
+
+
+def _retention(manifests: Iterable[Manifest]) -> Iterator[dict[str, Any]]:
+    """Yield from when on each flag has its events and facts, if some were deleted because of their age."""
+    horizons = sorted((each for manifest in manifests for each in manifest.horizons.items()), key=itemgetter(0))
+    for flag, of_flag in groupby(horizons, itemgetter(0)):
+        mine = [horizon for _, horizon in of_flag]
+        times = {name: max(getattr(each, name) for each in mine) or None for name in ("events_since", "facts_since")}
+        if any(times.values()):
+            yield {"flag_key": flag, **times}

@@ -1,0 +1,500 @@
+"""The audit accepts what the pipeline wrote and finds every kind of damage."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from contracts.errors import LakeError, SettingsError
+from contracts.events import MODELS
+from operations.audit.audit import audit
+from operations.audit.report import CHECKS, CHECKS_OF_TOPICS, Check, Report
+from operations.audit.topics import Topics
+from sinks.committing.archives import LISTED
+from sinks.committing.lineage import Lineage, open_lake
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.rewriting import after_removal
+from tests.memory_storage import MemoryStorage
+from tests.operations.audit.auditing import (
+    audited,
+    busy_lab,
+    newest,
+    reader_of,
+    replace_manifest,
+    rewrite,
+    topics_of,
+    wrong,
+)
+from tests.pipeline.lab import TOPICS, Lab, exposure, outcome
+
+Rows = list[dict[str, Any]]
+
+
+@pytest.fixture
+def lab() -> Lab:
+    return busy_lab()
+
+
+def check_of(report: Report, name: str) -> Check:
+    return next(check for check in report.checks if check.name == name)
+
+
+def first_file(lab: Lab, table: str) -> str:
+    return next(file.name for file in newest(lab.storage).files if file.table == table)
+
+
+def overwrite(storage: MemoryStorage, name: str, data: bytes) -> None:
+    storage.delete(name)
+    storage.create_once(name, data)
+
+
+# What the pipeline wrote is right
+
+
+def test_what_the_pipeline_wrote_is_clean(lab: Lab) -> None:
+    report = audited(lab)
+    assert report.clean
+    assert {check.status for check in report.checks} == {"ok"}
+
+
+def test_each_check_reports_how_much_it_compared(lab: Lab) -> None:
+    counts = {check.name: check.counts for check in audited(lab).checks}
+    assert counts["facts"] == {"compared": 3}
+    assert counts["events"] == {"compared": 5}
+    assert counts["unjoined"] == {"compared": 3}
+    assert counts["open"] == {"compared": 2}
+    assert counts["refused"] == {"compared": 3}
+    assert counts["dead letters"] == {"compared": 5}
+    assert counts["unit events"] == {"compared": 1}
+    assert counts["account"] == {"compared": 14}
+    assert counts["input"] == {"compared": 14}
+
+
+def test_a_close_in_parts_is_clean(lab: Lab) -> None:
+    lab.memory = 1  # bytes, so that each unit is a part
+    writer = lab.writer()
+    lab.checkpoint(writer, close=True, everything=True)
+    lab.publish("exposures", exposure("u5", 200), exposure("u6", 200))
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True, everything=True)
+    assert any(name.endswith(".1.parquet") for name in lab.storage.list("tables/facts"))
+    assert audited(lab).clean
+
+
+def test_an_empty_lake_is_clean() -> None:
+    lab = Lab()
+    lab.storage.create_once("lake.json", b'{"lake_id": "lake", "schema_version": 1}')
+    assert audited(lab).clean
+
+
+def test_no_lake_is_an_error() -> None:
+    with pytest.raises(LakeError, match="no lake here"):
+        audit(MemoryStorage(), None)
+
+
+def test_table_files_that_are_not_published_yet_are_read_where_they_are_staged(lab: Lab) -> None:
+    writer = lab.writer()
+    lab.publish("outcomes", outcome("u1", 5), outcome("u2", 200))
+    lab.read_all(writer)
+
+    class Died(Exception):
+        pass
+
+    def die(operation: str, _name: str) -> None:
+        if operation == "copy":
+            raise Died
+
+    lab.storage.on_call = die
+    with pytest.raises(Died):
+        lab.checkpoint(writer, close=True)
+    lab.storage.on_call = lambda _operation, _name: None
+    assert newest(lab.storage).unpublished()
+    assert audited(lab).clean
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("tables/facts/dt=2026-06-07/p00000-000000000099-ab.parquet", id="a later checkpoint"),
+        pytest.param("segments/p00000/000000000001-dead-0.parquet", id="a dead writer"),
+    ],
+)
+def test_files_of_other_writers_are_not_judged(lab: Lab, name: str) -> None:
+    lab.storage.create_once(name, b"")
+    assert audited(lab).clean
+
+
+def test_a_dead_letter_may_be_sent_twice(lab: Lab) -> None:
+    lab.sent.append(lab.sent[0])
+    assert audited(lab).clean
+
+
+def test_a_record_that_only_the_worker_s_settings_refuse_is_no_event(lab: Lab) -> None:
+    writer = lab.writer()
+    lab.publish("outcomes", outcome("u1", 72) + b" " * 2**20)
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True)
+    assert "too_large" in lab.fates()["outcomes", 7]
+    assert audited(lab).clean
+
+
+def test_removed_rows_are_no_loss_but_others_are(lab: Lab) -> None:
+    before = newest(lab.storage)
+    rewrite(lab, "refused", lambda _: [])
+    assert wrong(audited(lab))["account"] == {"without a fate": 1}
+    trace = after_removal(newest(lab.storage), "forget", {"refused.not_json": 1}, {"exposures": [(2, 3)]})
+    replace_manifest(lab.storage, trace)
+    assert audited(lab).clean, [*audited(lab).lines()]
+    assert trace.open_events == before.open_events
+    rewrite(lab, "unit_events", lambda _: [])
+    assert wrong(audited(lab))["account"] == {"without a fate": 1}
+
+
+# Damaged, missing and foreign files
+
+
+@pytest.mark.parametrize("where", ["tables", "segments", "archives", "contracts", "manifests"])
+def test_a_flipped_byte_is_found_in_any_file(lab: Lab, where: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if where == "archives":
+        monkeypatch.setitem(LISTED, "files", 1)
+        lab.checkpoint(lab.writer(), close=False)
+    assert audited(lab).clean
+    for name in lab.storage.list(where):
+        data = bytearray(lab.storage.read(name))
+        data[len(data) // 2] ^= 1
+        overwrite(lab.storage, name, bytes(data))
+    assert {"files", "contracts", "manifests"} & wrong(audited(lab)).keys()
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("tables/facts/dt=2026-06-07/p00000-000000000001-ab.parquet", id="of an earlier checkpoint"),
+        pytest.param("tables/facts/dt=2026-06-07/p00009-000000000001-ab.parquet", id="of a partition without manifest"),
+        pytest.param("tables/facts/mine.csv", id="of somebody else"),
+    ],
+)
+def test_a_foreign_file_in_a_table_is_found(lab: Lab, name: str) -> None:
+    lab.storage.create_once(name, b"")
+    assert wrong(audited(lab)) == {"foreign files": {"in a table": 1}}
+
+
+# Wrong rows in files that are as they were written, and wrong manifests: defects of the pipeline
+
+
+def changed(table: str, change: Callable[[Rows], Rows]) -> Callable[[Lab], None]:
+    """Return a function that changes the rows of a table's first file."""
+    return lambda lab: rewrite(lab, table, change)
+
+
+def restated(change: Callable[[Manifest], dict[str, object]]) -> Callable[[Lab], None]:
+    """Return a function that changes fields of the newest manifest."""
+
+    def restate(lab: Lab) -> None:
+        manifest = newest(lab.storage)
+        replace_manifest(lab.storage, manifest.model_copy(update=change(manifest)))
+
+    return restate
+
+
+def all_decided(manifest: Manifest) -> dict[str, object]:
+    """Say that everything was decided, although events are open."""
+    late = {"decided_through": 2**60}
+    return {"horizons": {flag: each.model_copy(update=late) for flag, each in manifest.horizons.items()}}
+
+
+def first_undelivered(manifest: Manifest) -> dict[str, object]:
+    """Say that the first outcome has no record."""
+    outcomes = manifest.topics["outcome"].model_copy(update={"undelivered": ((0, 1),)})
+    return {"topics": {**manifest.topics, "outcome": outcomes}}
+
+
+DAMAGE: Final = {
+    "a truncated file": (
+        lambda lab: overwrite(lab.storage, first_file(lab, "events"), lab.storage.read(first_file(lab, "events"))[:-9]),
+        "files: 1 changed, account: 5 without a fate, totals: 1 different, events: 5 missing",
+    ),
+    "a missing file": (
+        lambda lab: lab.storage.delete(first_file(lab, "facts")),
+        "files: 1 missing, totals: 1 different, facts: 3 missing",
+    ),
+    "a missing segment": (
+        lambda lab: lab.storage.delete(newest(lab.storage).segments[0].name),
+        "files: 1 missing, account: 2 without a fate, open: 2 missing",
+    ),
+    "a missing fact": (changed("facts", lambda rows: rows[1:]), "totals: 1 different, facts: 1 missing"),
+    "a doubled fact": (changed("facts", lambda rows: [rows[0], *rows]), "totals: 1 different, facts: 1 doubled"),
+    "an offset with two fates": (
+        changed("events", lambda rows: [rows[0], *rows]),
+        "account: 1 with two fates, totals: 1 different, events: 1 doubled",
+    ),
+    "an offset that was never read": (
+        changed("unjoined", lambda rows: [{**rows[0], "offset": 77}, *rows[1:]]),
+        (
+            "account: 1 with a fate but never read, account: 1 without a fate, "
+            "unjoined: 1 extra, unjoined: 1 missing, dead letters: 1 missing (no_exposure)"
+        ),
+    ),
+    "a missing event of a unit alone": (
+        changed("unit_events", lambda rows: rows[1:]),
+        "account: 1 without a fate, totals: 1 different, unit events: 1 missing",
+    ),
+    "an event of another unit": (
+        changed("unit_events", lambda rows: [{**row, "unit_id": "u2"} for row in rows]),
+        "unit events: 1 different",
+    ),
+    "a wrong reason of a refusal": (
+        changed("refused", lambda rows: [{**row, "reason": "misplaced"} for row in rows]),
+        "totals: 2 different, refused: 1 misplaced instead of not_json, dead letters: 1 missing (misplaced)",
+    ),
+    "a reason that depended on the worker's clock": (  # it is not checked
+        changed("refused", lambda rows: [{**row, "reason": "future_timestamp"} for row in rows]),
+        "totals: 2 different, dead letters: 1 missing (future_timestamp)",
+    ),
+    "a segment that is named twice": (
+        restated(lambda manifest: {"segments": manifest.segments * 2}),
+        "account: 2 twice in segments",
+    ),
+    "open events that closes skipped": (restated(all_decided), "account: 2 without a fate"),
+    "a changed total": (
+        restated(lambda manifest: {"totals": {**manifest.totals, "joined": 6}}),
+        "totals: 1 different",
+    ),
+    "a record that was skipped": (
+        restated(first_undelivered),
+        "account: 1 with two fates, totals: 1 different, input: 1 in the topic but passed over",
+    ),
+    "a close that the manifest does not name": (
+        restated(lambda manifest: {"closes": manifest.closes[1:]}),
+        "facts: 3 different, events: 1 missing, unjoined: 1 extra",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", DAMAGE)
+def test_damage_is_found_where_it_is(lab: Lab, name: str) -> None:
+    damage, faults = DAMAGE[name]
+    damage(lab)
+    found = [f"{check}: {count} {what}" for check, each in wrong(audited(lab)).items() for what, count in each.items()]
+    assert ", ".join(found) == faults
+
+
+def test_a_changed_fact_is_found_with_its_difference(lab: Lab) -> None:
+    def change(rows: Rows) -> Rows:
+        return [{**row, "exposures": row["exposures"] + (row["unit_id"] == "u1")} for row in rows]
+
+    rewrite(lab, "facts", change)
+    report = audited(lab)
+    assert wrong(report) == {"facts": {"different": 1}}
+    (example,) = check_of(report, "facts").examples
+    assert "unit 'u1', control" in example
+    assert "exposures is 2, should be 1" in example
+
+
+@pytest.mark.parametrize(
+    ("table", "column", "value"),
+    [
+        pytest.param("facts", "metrics", [("resolved", 0.5)], id="a metric"),
+        pytest.param("facts", "flags", ["crossover"], id="a flag"),
+        pytest.param("facts", "attributes", [("plan", "pro")], id="an attribute"),
+        pytest.param("facts", "failures", 9, id="failures"),
+        pytest.param("facts", "checkpoint", 9, id="the checkpoint"),
+        pytest.param("events", "mismatched", True, id="a mismatch"),
+        pytest.param("events", "values", [("cost", 1.0)], id="a value of an event"),
+        pytest.param("unjoined", "reason", "duplicate", id="a reason"),
+        pytest.param("unjoined", "value", "{}", id="an original text"),
+    ],
+)
+def test_any_changed_column_is_found(lab: Lab, table: str, column: str, value: object) -> None:
+    rewrite(lab, table, lambda rows: [{**rows[0], column: value}, *rows[1:]])
+    assert wrong(audited(lab))[table] == {"different": 1}
+
+
+def test_a_lost_event_is_found_without_kafka_too(lab: Lab) -> None:
+    rewrite(lab, "events", lambda rows: rows[1:])
+    assert wrong(audited(lab))["events"] == {"missing": 1}
+    assert wrong(audit(lab.storage, None))["account"] == {"without a fate": 1}
+
+
+def test_a_lake_of_a_version_that_read_fewer_forms_is_clean(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It refused records that are read today. A valid record is still missed."""
+    odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
+    with monkeypatch.context() as patch:
+        patch.setattr("pipeline.decode.decoder.standardized", None)
+        patch.setattr("pipeline.decode.envelopes.BOM_UTF8", b"none")
+        strict = MODELS["outcome"].model_validate_json
+        patch.setattr("pipeline.decode.judge.read_event", lambda _kind, text: (strict(text), ()))
+        lab = Lab()
+        open_lake(lab.storage, lambda: "lake")
+        writer = lab.writer()
+        lab.publish("outcomes", outcome("u1", 3), *odd, b"{", outcome("u1", 3))
+        lab.read_all(writer)
+        lab.checkpoint(writer, close=True)
+    totals = newest(lab.storage).totals
+    assert (totals["refused.schema_violation"], totals["refused.not_json"]) == (2, 2)
+    assert audited(lab).clean
+    lab.logs["outcomes"][4] = outcome("u1", 2)
+    assert wrong(audited(lab))["refused"] == {"not_json instead of accepted": 1}
+
+
+def test_a_wrong_total_is_reported_with_both_numbers(lab: Lab) -> None:
+    restated(lambda manifest: {"totals": {**manifest.totals, "joined": 6}})(lab)
+    assert "joined is 6, the tables have 5" in "\n".join(audited(lab).lines())
+
+
+# Dead letters
+
+
+def test_a_missing_dead_letter_is_found(lab: Lab) -> None:
+    lab.sent.pop()
+    assert wrong(audited(lab)) == {"dead letters": {"missing (late)": 1}}
+
+
+def test_a_dead_letter_with_other_content_is_found(lab: Lab) -> None:
+    letter = lab.sent.pop()
+    lab.sent.append(type(letter)(letter.topic, letter.partition, b"other", letter.value, letter.headers, 0))
+    assert wrong(audited(lab)) == {"dead letters": {"with other content than the record": 1}}
+
+
+def test_dead_letters_that_retention_deleted_are_not_missing(lab: Lab) -> None:
+    reader = reader_of(lab)
+    reader.logs["guardrails.dlq"], reader.first["guardrails.dlq", 0] = {0: []}, 2
+    report = audit(lab.storage, Topics(reader))
+    assert report.clean
+    assert [*check_of(report, "dead letters").undone] == [
+        "guardrails.dlq [0] begins at offset 2: earlier ones are gone"
+    ]
+
+
+# What cannot be checked
+
+
+def test_without_kafka_only_the_checks_of_topics_are_left_out(lab: Lab) -> None:
+    report = audit(lab.storage, None)
+    assert report.clean
+    assert [check.name for check in report.checks if check.status == "not done"] == [*CHECKS_OF_TOPICS]
+
+
+def test_units_with_records_that_retention_deleted_are_left_out(lab: Lab) -> None:
+    reader = reader_of(lab)
+    reader.logs["outcomes"][0][:2], reader.first["outcomes", 0] = [], 2
+    report = audit(lab.storage, Topics(reader))
+    assert report.clean
+    facts = check_of(report, "facts")
+    assert "outcomes [0] was read from offset 2 on, not from 0" in "".join(facts.undone)
+    assert facts.counts == {"units left out": 2, "compared": 1}
+    assert "nothing wrong; not fully checked: input, refused, facts" in [*report.lines()][-1]
+
+
+def test_units_without_an_earlier_record_are_compared(lab: Lab) -> None:
+    """All facts are wrong, but only u3 has no record before the offset, so only its fact is compared."""
+    rewrite(lab, "facts", lambda rows: [{**row, "exposures": 7} for row in rows])
+    report = audit(lab.storage, topics_of(lab, outcomes=2))
+    assert wrong(report) == {"facts": {"different": 1}}
+    assert "unit 'u3'" in check_of(report, "facts").examples[0]
+
+
+@pytest.mark.parametrize("start", [0, 1, 3, 99])
+def test_an_undamaged_lake_is_clean_from_any_offset_on(lab: Lab, start: int) -> None:
+    calls: list[tuple[int, int]] = []
+    topics = topics_of(lab, **dict.fromkeys(TOPICS, start))
+    report = audit(lab.storage, topics, progress=lambda done, total: calls.append((done, total)))
+    assert report.clean
+    assert calls == sorted(calls)
+    assert calls[-1] == (14, 14)
+    assert [check.name for check in report.checks if check.undone] == (
+        ["input", "refused", "facts", "events", "unjoined", "open", "unit events", "copies"] if start else []
+    )
+
+
+@pytest.mark.parametrize("gone", ["exposures", "exposures.dlq"])
+def test_a_deleted_topic_is_reported(lab: Lab, gone: str) -> None:
+    reader = reader_of(lab)
+    del reader.logs[gone]
+    report = audit(lab.storage, Topics(reader))
+    assert report.clean
+    assert f"not done: topic {gone} does not exist" in [*report.lines()]
+
+
+def test_one_partition_is_audited_alone(lab: Lab) -> None:
+    assert audit(lab.storage, topics_of(lab), partitions=[0]).clean
+
+
+def test_a_partition_that_the_lake_does_not_have_is_a_wrong_option(lab: Lab) -> None:
+    with pytest.raises(SettingsError, match=r"the lake has no partition 7; it has: 0$"):
+        audit(lab.storage, topics_of(lab), partitions=[0, 7])
+
+
+# Workers that write during the audit
+
+
+def test_a_checkpoint_during_the_audit_raises_no_false_alarm(lab: Lab) -> None:
+    """The worker commits and deletes a segment just before the audit reads it."""
+    segment = newest(lab.storage).segments[0].name
+    moved: list[str] = []
+
+    def commit_meanwhile(operation: str, name: str) -> None:
+        if operation == "read" and name == segment and not moved:
+            moved.append(name)
+            writer = lab.writer()
+            lab.publish("exposures", exposure("u9", 300))
+            lab.read_all(writer)
+            lab.checkpoint(writer, close=True)
+            lab.storage.delete(segment)
+
+    reader = reader_of(lab)
+    reader.logs["exposures"][0].append(reader.logs["exposures"][0][0]._replace(offset=5, value=exposure("u9", 300)))
+    lab.storage.on_call = commit_meanwhile
+    report = audit(lab.storage, Topics(reader))
+    assert moved == [segment]
+    assert report.clean, [*report.lines()]
+
+
+def test_a_partition_whose_files_are_replaced_again_and_again_is_reported(lab: Lab) -> None:
+    def commit_meanwhile(operation: str, name: str) -> None:
+        if operation == "read" and name.startswith("segments"):
+            manifest = newest(lab.storage)
+            following = manifest.model_copy(update={"seq": manifest.seq + 1})
+            lab.storage.create_once(Lineage(lab.storage, 0).name(following.seq), following.to_bytes())
+            raise FileNotFoundError(name)
+
+    lab.storage.on_call = commit_meanwhile
+    report = audited(lab)
+    assert report.clean
+    assert "workers replaced files of partition 0 5 times" in "".join(check_of(report, "facts").undone)
+
+
+# The report
+
+
+def test_the_report_has_one_line_per_check_and_a_verdict(lab: Lab) -> None:
+    lines = [*audited(lab).lines()]
+    assert len(lines) == len(CHECKS) + 1
+    assert lines[-1] == "verdict: the lake matches its input"
+
+
+def test_the_report_names_the_fix(lab: Lab) -> None:
+    lab.storage.delete(first_file(lab, "facts"))
+    lines = [line.strip() for line in audited(lab).lines()]
+    (line,) = [number for number, line in enumerate(lines) if line.startswith("files")]
+    assert lines[line].split() == ["files", "WRONG", "1", "missing,", "9", "files"]
+    assert lines[line + 1].startswith("missing: tables/facts/")
+    assert lines[line + 2].startswith("to fix it: restore it from a backup of the lake")
+
+
+def test_the_json_report_has_everything(lab: Lab) -> None:
+    lab.sent.pop()
+    report = json.loads(json.dumps(audited(lab).as_json()))
+    assert report["clean"] is False
+    assert report["partitions"] == [0]
+    (letters,) = [check for check in report["checks"] if check["check"] == "dead letters"]
+    assert letters["status"] == "wrong"
+    assert letters["wrong"] == {"missing (late)": 1}
+    assert letters["examples"] == ["missing (late): outcomes [0] offset 5"]
+
+
+def test_temporary_files_are_deleted(lab: Lab, tmp_path: Path) -> None:
+    assert audit(lab.storage, topics_of(lab), scratch=tmp_path).clean
+    assert list(tmp_path.iterdir()) == []

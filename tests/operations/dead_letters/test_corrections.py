@@ -1,0 +1,111 @@
+"""What a producer got wrong is corrected in its records."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.dead_letters import CHANGED_HEADER, DeadLetter
+from contracts.errors import SettingsError
+from contracts.flags import ContractBook
+from operations.dead_letters.corrections import Correction
+from tests.operations.dead_letters.lakes import begin_at, judge_of, lab_on_disk
+from tests.operations.dead_letters.letters import letter
+from tests.pipeline.decode.envelope_forms import CE_ID, FORMS
+from tests.pipeline.lab import HOUR, NOON, contract, outcome
+
+BOOK = ContractBook([contract()])
+
+
+def corrected(of: DeadLetter, *assignments: str, shift: str | None = None) -> dict[str, Any]:
+    """Return the corrected event; `outcome` takes the hour of the day."""
+    event: dict[str, Any] = json.loads(Correction.parse(assignments, shift, BOOK).applied(of, "outcome").value or b"")
+    return event
+
+
+@pytest.mark.parametrize(
+    ("assignment", "name", "value"),
+    [
+        pytest.param("flagKey=other", "flagKey", "other", id="text"),
+        pytest.param("unitId=a=b", "unitId", "a=b", id="equals sign"),
+        pytest.param("""unitId="x" 'y' \\n {}""", "unitId", """"x" 'y' \\n {}""", id="quotes"),
+        pytest.param("resolved=false", "resolved", "false", id="metric of a flag file"),
+        pytest.param("flagKey=", "flagKey", None, id="nothing removes the field"),
+    ],
+)
+def test_a_field_gets_the_text_that_was_typed(assignment: str, name: str, value: str | None) -> None:
+    before = json.loads(outcome("u1", 1))
+    event = corrected(letter(outcome("u1", 1)), assignment)
+    assert event.get(name) == value
+    assert {key: each for key, each in event.items() if key != name} == {k: v for k, v in before.items() if k != name}
+
+
+def test_the_record_says_what_was_changed() -> None:
+    changed = Correction.parse(["flagKey=é"], "-1h", BOOK).applied(letter(outcome("u1", 1)), "outcome")
+    assert changed.original_headers == ((CHANGED_HEADER, '{"set": {"flagKey": "é"}, "shift": "-3600s"}'.encode()),)
+
+
+@pytest.mark.parametrize(
+    ("fields", "headers", "shift", "time"),
+    [
+        pytest.param({}, [], "-1h", "2026-06-07T12:00:00.000000Z", id="its own"),
+        pytest.param({"timestamp": 1_780_837_200_000}, [], "+90s", "2026-06-07T13:01:30.000000Z", id="a number"),
+        pytest.param({"timestamp": None}, [], "-1h", "2026-06-07T11:00:00.000000Z", id="that of the record"),
+        pytest.param(
+            {"timestamp": None}, [("evidence.timestamp", b"2026-06-07T10:00:00Z")], "1h", "2026-06-07T11:00:00.000000Z",
+            id="that of a copied record",
+        ),
+        pytest.param({"timestamp": "soon"}, [], "-1h", "soon", id="none"),
+    ],
+)  # fmt: skip
+def test_the_time_that_counts_is_moved(fields: dict[str, Any], headers: Any, shift: str, time: str) -> None:
+    of = letter(outcome("u1", 13, **fields), original_headers=headers)
+    assert corrected(of, shift=shift)["timestamp"] == time
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_record_is_corrected_out_of_its_envelope(form: str) -> None:
+    value, headers = FORMS[form](outcome("u1", 1))
+    of = letter(value, original_headers=headers)
+    changed = Correction.parse(["unitId=u2"], None, BOOK).applied(of, "outcome")
+    event = json.loads(changed.value or b"")
+    assert event["unitId"] == "u2"
+    assert event.get("eventId") == (CE_ID if "CloudEvent" in form or "mode" in form else None)
+    assert not [name for name, _ in changed.original_headers if name.startswith("ce_")]
+
+
+@pytest.mark.parametrize("value", [None, b"", b"{", b"[]", b"\0\0\0\0\7Avro"])
+def test_a_record_without_an_event_stays_as_it_is(value: bytes | None) -> None:
+    of = letter(value)
+    assert Correction.parse(["unitId=u2"], "1h", BOOK).applied(of, "outcome") is of
+
+
+@pytest.mark.parametrize(
+    ("assignment", "shift", "message"),
+    [
+        pytest.param("flagkey=x", None, "'flagkey' is not a field of events; did you mean flagKey?", id="misspelt"),
+        pytest.param("colour=x", None, "'colour' is not a field of events", id="unknown"),
+        pytest.param("flagKey", None, "has no value; write it as --set flagKey=route", id="no value"),
+        pytest.param("flagKey=x", "an hour", "'an hour' is not a duration; write it as -1h", id="shift"),
+    ],
+)
+def test_a_wrong_option_is_an_error(assignment: str, shift: str | None, message: str) -> None:
+    with pytest.raises(SettingsError, match=message.replace("?", r"\?")):
+        Correction.parse([assignment], shift, BOOK)
+
+
+def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path) -> None:
+    """It was refused an hour ago, and would be accepted by now, with an event time an hour too late."""
+    lab = lab_on_disk(tmp_path / "lake")
+    begin_at(lab, 1_000)
+    ahead = letter(outcome("u1", 13), reason="future_timestamp")
+    later = NOON + 2 * HOUR
+
+    def decide(shift: str | None) -> tuple[str, str]:
+        correction = Correction.parse((), shift, BOOK)
+        [decision] = judge_of(lab, correction=correction).decide([correction.applied(ahead, "outcome")], set(), later)
+        return decision.code, decision.problem
+
+    assert decide(None) == ("clock", "--shift -1h")
+    assert decide("-1h") == decide("0s") == ("send", "")

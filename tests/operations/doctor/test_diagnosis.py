@@ -1,0 +1,100 @@
+"""The output of `evidence doctor`."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cli.doctor import diagnose, report_on
+from contracts.errors import ContractError, SettingsError
+from contracts.records import Record
+from contracts.text import safe
+from operations.doctor.findings import EXPLANATIONS, Diagnosis, Finding, Share
+from pipeline.settings import Settings
+from tests.memory_reader import MemoryReader
+from tests.operations.doctor.traffic import examined, healthy, topics_of
+
+SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20)
+KNOWN = st.sampled_from(
+    ["support_answer_model_route", "candidate", "support_model_b", "u1", "2026-06-07T10:15:30Z", "\x1b[2J\u202e", ""]
+)
+NAMES = st.sampled_from(
+    ["event", "flagKey", "experimentKey", "unitId", "variation", "timestamp", "modelRoute", "latencyMs", "specversion"]
+)
+BODIES = st.dictionaries(NAMES, KNOWN | SCALARS | st.lists(SCALARS, max_size=2)).map(lambda b: json.dumps(b).encode())
+RECORDS = st.builds(
+    Record,
+    offset=st.just(0),
+    timestamp=st.integers(-1, 1 << 62),
+    timestamp_type=st.integers(0, 1),
+    key=st.none() | st.binary(max_size=12) | KNOWN.map(str.encode),
+    value=st.none() | st.binary(max_size=12) | BODIES,
+)
+
+
+def text(report: Diagnosis, width: int = 110) -> list[str]:
+    return [line.plain for line in report.lines(width)]
+
+
+@given(st.lists(st.lists(RECORDS, max_size=6).map(lambda log: log * 6), min_size=3, max_size=3))
+def test_no_record_stops_the_doctor_or_controls_the_terminal(logs: list[list[Record]]) -> None:
+    names = ("exposures", "outcomes", "guardrails")
+    numbered = [[record._replace(offset=offset) for offset, record in enumerate(log)] for log in logs]
+    report = examined(MemoryReader({name: {0: log} for name, log in zip(names, numbered, strict=True)}))
+    assert [line for line in text(report) if safe(line) != line] == []
+    json.dumps(report.as_json(), allow_nan=False)
+
+
+def test_the_report_does_not_call_records_accepted_that_are_refused() -> None:
+    sent = [one.with_body(event=None) if one.kind == "outcome" else one for one in healthy()]
+    report = examined(topics_of(sent))
+    assert [finding.id for finding in report.findings] == ["refused_records"]
+    assert not [line for line in text(report) if "are accepted" in line]
+
+
+def test_a_finding_is_shown_with_its_reason_and_its_fix() -> None:
+    finding = Finding("uneven_split", "flag: the units are not split as the flag file says.")
+    report = Diagnosis(examined(topics_of([])).sample, [finding])
+    shown = " ".join(" ".join(text(report, 60)).split())
+    entry = EXPLANATIONS["uneven_split"]
+    assert f"error {finding.seen} [uneven_split] why {entry.why} fix {entry.fix} 1 error" in shown
+    assert max(map(len, text(report, 60))) <= 60
+
+
+@pytest.mark.parametrize(
+    ("count", "of", "expected"),
+    [
+        (0, 10, "none of 10"),
+        (10, 10, "all 10"),
+        (1, 9_999, "1 of 9,999 (0.1 %)"),
+        (9_998, 9_999, "9,998 of 9,999 (99.9 %)"),
+        (125, 1_000, "125 of 1,000 (12 %)"),
+        (12, 1_000, "12 of 1,000 (1.2 %)"),
+    ],
+)
+def test_shares_are_never_rounded_to_all_or_nothing(count: int, of: int, expected: str) -> None:
+    assert str(Share(count, of)) == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        pytest.param((5, "1h"), "give one of them", id="both"),
+        pytest.param((None, "yesterday"), "yesterday", id="no time"),
+        pytest.param((None, "1h"), "no flag file", id="no flag files"),
+    ],
+)
+def test_wrong_options_are_refused(options: tuple[Any, Any], expected: str, tmp_path: Path) -> None:
+    with pytest.raises(SettingsError, match=expected):
+        diagnose(Settings(flags=tmp_path), *options, 1.0)
+
+
+def test_a_broken_flag_file_is_named(tmp_path: Path) -> None:
+    (tmp_path / "broken.yaml").write_text("flag: {}")
+    with pytest.raises(ContractError, match=r"broken\.yaml") as only:
+        diagnose(Settings(flags=tmp_path, lake=tmp_path), None, None, 1.0)
+    [finding] = report_on(examined(topics_of(healthy())).sample, [only.value]).findings
+    assert (finding.id, finding.details[0].seen) == ("invalid_flag_files", str(only.value))

@@ -1,0 +1,352 @@
+"""Each finding appears when its fault is planted, and no other with it."""
+
+import json
+import random
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+import pytest
+
+from contracts.errors import KafkaError
+from contracts.flags import load_contract
+from contracts.placement import crc32_partition, fnv1a_partition
+from contracts.records import Record
+from contracts.times import format_time, parse_time
+from operations.doctor.findings import EXPLANATIONS
+from pipeline.read.topic_reader import OffsetSpan
+from tests.memory_reader import MemoryReader
+from tests.operations.doctor.traffic import (
+    BEGIN,
+    CONTRACT,
+    HOUR,
+    MINUTE,
+    Sent,
+    examined,
+    found,
+    healthy,
+    placed_by_murmur2,
+    topics_of,
+)
+
+Fault = Callable[[Sent], Sent | None]
+
+
+def to(kind: str, fault: Fault, variation: str = "", share: float = 1.0) -> Fault:
+    """Return the fault for some of the events: of a kind, of a variation ("" is all), and of a share of the units."""
+
+    def planted(sent: Sent) -> Sent | None:
+        chosen = kind in {"", sent.kind} and variation in {"", sent.body["variation"]}
+        return fault(sent) if chosen and random.Random(sent.unit).random() < share else sent  # noqa: S311
+
+    return planted
+
+
+def lost(_: Sent) -> None:
+    """Lose the event."""
+
+
+def late(by: int) -> Fault:
+    """Return a fault: the event time is wrong by `by` µs, the record's time is right."""
+    return lambda sent: sent.with_body(timestamp=format_time(parse_time(str(sent.body["timestamp"])) + by))
+
+
+def no_false(sent: Sent) -> Sent:
+    """Leave out a field that is false, as protobuf does."""
+    return sent if sent.body["resolvedWithoutEscalation"] else sent.with_body(resolvedWithoutEscalation=...)
+
+
+def without_flag(sent: Sent) -> Sent:
+    """Name the unit alone, as a system does that does not know the flag."""
+    return sent.with_body(flagKey=..., variation=...)
+
+
+def renamed(field: str, name: str) -> Fault:
+    """Return a fault: outcomes have a field under another name."""
+    return to("outcome", lambda sent: sent.with_body(**{field: ..., name: sent.body[field]}))
+
+
+def anywhere(key: bytes | None, partitions: int) -> int:
+    """Place a record without regard to its key."""
+    return random.Random(key).randrange(partitions)  # noqa: S311
+
+
+FAULTS: dict[str, tuple[str, Fault]] = {
+    "CRC32 places the keys": ("wrong_partitioner", lambda sent: sent.but(place=crc32_partition)),
+    "FNV-1a places the keys of outcomes": ("wrong_partitioner", to("outcome", lambda s: s.but(place=fnv1a_partition))),
+    "keys are placed at random": ("wrong_partitioner", lambda sent: sent.but(place=anywhere)),
+    "keys are JSON": ("key_is_not_unit_id", lambda sent: sent.but(key=json.dumps(sent.unit).encode())),
+    "outcomes have no key": ("key_is_not_unit_id", to("outcome", lambda s: s.but(key=None, place=anywhere))),
+    "a required field is null": ("refused_records", to("outcome", lambda s: s.with_body(event=None), share=0.05)),
+    "a flag key has a typo": ("refused_records", to("guardrail", lambda s: s.with_body(flagKey="support_answer"))),
+    "outcomes name the route": (
+        "route_as_variation",
+        to("outcome", lambda s: s.with_body(variation="support_model_b"), "candidate"),
+    ),
+    "exposures name a route of their own": (
+        "route_as_variation",
+        to("exposure", lambda s: s.with_body(variation="gpt-9", modelRoute="gpt-9"), "candidate"),
+    ),
+    "outcomes have the local time of Berlin": ("local_time_as_utc", to("outcome", late(2 * HOUR))),
+    "everything has the local time of New York": ("local_time_as_utc", late(-4 * HOUR)),
+    "outcomes have the local time of New York": ("local_time_as_utc", to("outcome", late(-4 * HOUR))),
+    "exposures have the local time of Mumbai": ("local_time_as_utc", to("exposure", late(5 * HOUR + 30 * MINUTE))),
+    "a clock is seven minutes ahead": ("clock_skew", late(7 * MINUTE)),
+    "a clock is 33 minutes ahead": ("clock_skew", late(33 * MINUTE)),
+    "a clock is seven minutes behind": ("clock_skew", to("exposure", late(-7 * MINUTE))),
+    "seconds are taken for milliseconds": (
+        "wrong_time_unit",
+        to("outcome", lambda s: s.with_body(timestamp=format_time(s.at // 1_000))),
+    ),
+    "records are sent in microseconds": (
+        "wrong_time_unit",
+        to("outcome", lambda s: s.with_body(timestamp=...).but(at=s.at * 1_000)),
+    ),
+    "exposures of one variation are lost": (
+        "outcomes_without_exposures",
+        to("exposure", lost, "candidate", share=0.3),
+    ),
+    "outcomes have another unit ID": (
+        "outcomes_without_exposures",
+        to("outcome", lambda s: s.with_body(unitId=f"user-{s.unit}").but(key=f"user-{s.unit}".encode())),
+    ),
+    "systems without the flag have other unit IDs": (
+        "unknown_units",
+        to("outcome", lambda s: without_flag(s).with_body(unitId=f"ticket{s.at}")),
+    ),
+    "one variation publishes no outcomes": ("exposures_without_outcomes", to("outcome", lost, "candidate")),
+    "failed calls publish no outcomes": ("exposures_without_outcomes", to("outcome", lost, "candidate", share=0.25)),
+    "the provider fails in all variations": (
+        "unfit_rules",
+        to("exposure", lambda s: s.with_body(fallbackUsed=True), share=0.15),
+    ),
+    "one variation falls back": (
+        "failures_differ",
+        to("exposure", lambda s: s.with_body(fallbackUsed=True), "candidate", share=0.15),
+    ),
+    "calls of one variation fail": (
+        "failures_differ",
+        to("exposure", lambda s: s.with_body(failed=True), "candidate", share=0.15),
+    ),
+    "outcomes evaluate the flag again": (
+        "switched_variation",
+        to("outcome", lambda s: s.with_body(variation="control"), "candidate", share=0.2),
+    ),
+    "outcomes are published before their calls": (
+        "outcomes_before_exposures",
+        to("outcome", lambda s: late(-HOUR)(s).but(at=s.at - HOUR)),
+    ),
+    "everybody is anonymous": ("shared_unit_id", lambda s: s.with_body(unitId="anonymous").but(key=b"anonymous")),
+    "the event ID is the unit ID": ("reused_event_id", to("exposure", lambda s: s.with_body(eventId=s.unit))),
+    "the service assigns users": ("excluded_units", to("exposure", lambda s: s.with_body(assignmentUnit="user"))),
+    "no unit is in the eligible segment": ("excluded_units", to("exposure", lambda s: s.with_body(segments=["free"]))),
+    "a prompt was changed": ("route_drift", to("exposure", lambda s: s.with_body(promptVersion="v4"), "candidate")),
+    "an attribute has another name": (
+        "missing_attributes",
+        to("exposure", lambda s: s.with_body(attributes={"plan": "enterprise", "Locale": "de-DE"})),
+    ),
+    "a guardrail has another name": ("unfit_rules", to("guardrail", lambda s: s.with_body(guardrail="unsafeAnswer"))),
+    "a clock stands still": ("clock_skew", to("exposure", lambda s: s.with_body(timestamp=format_time(BEGIN)))),
+    "segments have another name": ("ignored_fields", to("exposure", lambda s: s.with_body(segments=..., segment="a"))),
+    "a metric has another name": ("metrics_without_values", renamed("resolvedWithoutEscalation", "Resolved")),
+    "all exposures are of one variation": ("uneven_split", to("", lost, "candidate")),
+    "one variation loses units": ("uneven_split", to("", lost, "candidate", share=0.4)),
+}
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_a_fault_is_found_alone(name: str) -> None:
+    expected, fault = FAULTS[name]
+    assert found(fault(sent) for sent in healthy()) == [expected]
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["exposures of one variation are lost", "failed calls publish no outcomes", "one variation loses units"],
+)
+def test_variations_are_compared_although_the_sample_is_only_the_end_of_the_topics(name: str) -> None:
+    expected, fault = FAULTS[name]
+    assert found((fault(sent) for sent in healthy(units=3_000, hours=10.0)), newest=150) == [expected]
+
+
+def details(fault: Fault) -> str:
+    """Return the full text of the only finding."""
+    [finding] = examined(topics_of(fault(sent) for sent in healthy())).findings
+    return "\n".join([finding.seen, *(detail.seen for detail in finding.details)])
+
+
+@pytest.mark.parametrize(
+    ("fault", "seen"),
+    [
+        pytest.param("CRC32 places the keys", "placed by CRC32, the default of librdkafka", id="librdkafka"),
+        pytest.param("FNV-1a places the keys of outcomes", "placed by FNV-1a, the default of Sarama", id="Sarama"),
+        pytest.param("keys are placed at random", "placed by no known partitioner", id="random"),
+        pytest.param("outcomes have the local time of Berlin", "2 h ahead: local time of UTC+2", id="Berlin"),
+        pytest.param("exposures have the local time of Mumbai", "5.5 h ahead: local time of UTC+5:30", id="Mumbai"),
+        pytest.param("a clock is seven minutes ahead", "are 7 min ahead", id="skew"),
+        pytest.param("a clock is 33 minutes ahead", "are 33 min ahead", id="more than 24 minutes"),
+        pytest.param("records are sent in microseconds", "time of the Kafka record is in microseconds", id="µs"),
+        pytest.param("a required field is null", "schema_violation, event: Input should be", id="field"),
+        pytest.param("one variation publishes no outcomes", "candidate: all ", id="variation"),
+        pytest.param("outcomes have another unit ID", "such as user-conv_1_", id="unit ID"),
+        pytest.param("a prompt was changed", "promptVersion v4 in place of support_v3", id="route"),
+        pytest.param("a guardrail has another name", "named unsafe_answer, but 105 are named unsafeAnswer", id="rule"),
+    ],
+)
+def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
+    assert seen in details(FAULTS[fault][1])
+
+
+@pytest.mark.parametrize(
+    ("fault", "seen"),
+    [
+        pytest.param(
+            renamed("resolvedWithoutEscalation", "Resolved"),
+            "resolved: all 784 support_conversation_outcome have Resolved in place of resolvedWithoutEscalation",
+            id="another name",
+        ),
+        pytest.param(
+            to("outcome", lambda s: s.with_body(event="outcome")), "but 784 are named outcome", id="another event"
+        ),
+        pytest.param(
+            lambda s: renamed("latencyMs", "wait")(s) if s.at > BEGIN + 60 * HOUR else s,
+            "; since then they have wait",
+            id="renamed by a release",
+        ),
+        pytest.param(
+            to("outcome", lambda s: s.with_body(estimatedCost=...), "candidate"),
+            "cost: the variations differ in how many units have estimatedCost: candidate none of 365, control all 419",
+            id="one variation",
+        ),
+        pytest.param(
+            to("outcome", lambda s: s.with_body(latencyMs="fast")),
+            "latency: latencyMs is no number or boolean, so no metric in all 784 outcomes",
+            id="words",
+        ),
+        pytest.param(
+            to("outcome", lambda s: s.with_body(humanCorrection=-1 if s.body["humanCorrection"] else 1)),
+            "humanCorrection is -1 in 83 of 784 (11 %) outcomes, and a proportion needs true or false",
+            id="minus one",
+        ),
+        pytest.param(
+            to("outcome", lambda s: late(3 * HOUR)(s).but(at=s.at + 3 * HOUR)),
+            "latency: all 784 outcomes with latencyMs come after its window has ended",
+            id="after the window",
+        ),
+        pytest.param(
+            to("outcome", no_false),
+            "the service seems to leave out false",
+            id="false is left out",
+        ),
+    ],
+)
+def test_a_metric_that_lacks_values(fault: Fault, seen: str) -> None:
+    assert seen in details(fault)
+
+
+@pytest.mark.parametrize("count", [1, 2, 4])
+def test_a_few_records_are_not_fine_if_none_is_accepted(count: int) -> None:
+    sent = [one.with_body(flagKey=..., flag="route") for one in healthy()[:count]]
+    assert "refused_records" in found(sent)
+
+
+def test_a_rule_that_never_has_enough_units() -> None:
+    rule = CONTRACT.text.replace("{above: 0.05, window: 15m}", "{above: 0.05, window: 15m, minimumUnits: 200}")
+    [finding] = examined(topics_of(healthy(hours=3.0)), [load_contract(rule, "route.yaml")]).findings
+    assert finding.id == "unfit_rules"
+    assert "fallback_guardrail needs 200 units, candidate has about 42" in finding.details[0].seen
+    assert "with window: 2h it would have enough" in finding.details[0].seen
+
+
+@pytest.mark.parametrize(
+    ("rule", "seen"),
+    [
+        ("{metric: latency, above: 800, window: 15m}", "already fires for control: latency was above 800 for 9"),
+        ("{metric: cost, above: 0.001, window: 15m}", "already fires for control: cost was 0.01"),
+        ("{metric: resolved, below: 0.9, window: 15m}", "already fires for control: resolved was below 0.9 for 3"),
+        ("{for: 10m}", "needs 20 units in 10 minutes, there are about 2; with for: 2"),
+        ("{attribute: plan, segments: [vip], metric: resolved, worseBy: 0.1}", "no unit has the plan vip"),
+    ],
+)
+def test_a_rule_that_does_not_fit_the_traffic(rule: str, seen: str) -> None:
+    flag = CONTRACT.text.replace("  rollbackWhen:\n", f"  rollbackWhen:\n    odd: {rule}\n")
+    [finding] = examined(topics_of(healthy()), [load_contract(flag, "route.yaml")]).findings
+    [detail] = finding.details
+    assert seen in detail.seen
+
+
+def test_records_from_the_future_show_a_wrong_clock() -> None:
+    sent = healthy(hours=1.0)
+    assert found(sent, now=sent[-100].at - 7 * MINUTE) == ["clock_skew"]
+
+
+def test_partitions_that_were_added_are_not_blamed_on_a_partitioner() -> None:
+    assert "murmur2 over 8 partitions" in details(lambda sent: sent.but(place=lambda key, _: placed_by_murmur2(key, 8)))
+
+
+def test_every_refusal_has_an_example_record() -> None:
+    topics = topics_of(FAULTS["a required field is null"][1](sent) for sent in healthy())
+    [finding] = examined(topics).findings
+    for detail in finding.details:
+        topic, partition, offset = str(detail.example).split("/")
+        assert b'"event":null' in (topics.logs[topic][int(partition)][int(offset)].value or b"")
+
+
+def test_topics_that_differ_in_their_partitions() -> None:
+    report = examined(topics_of(healthy(units=50), (12, 12, 6)))
+    assert [finding.id for finding in report.findings] == ["unequal_partitions"]
+
+
+def test_a_topic_without_records() -> None:
+    assert found(sent for sent in healthy() if sent.kind != "outcome") == ["empty_topic"]
+    assert found(sent for sent in healthy(units=50) if sent.kind != "guardrail") == []
+
+
+def test_a_topic_that_does_not_exist() -> None:
+    topics = topics_of(healthy(units=50))
+    del topics.logs["outcomes"]
+    assert [finding.id for finding in examined(topics).findings] == ["missing_topic"]
+
+
+def test_a_topic_that_cannot_be_read() -> None:
+    class Locked(MemoryReader):
+        """Refuses to read the exposures."""
+
+        def read(self, spans: Mapping[tuple[str, int], OffsetSpan]) -> Iterator[tuple[str, int, Sequence[Record]]]:
+            if any(topic == "exposures" for topic, _ in spans):
+                raise KafkaError("not authorized")
+            return super().read(spans)
+
+    report = examined(Locked(topics_of(healthy(units=50)).logs))
+    assert [finding.seen for finding in report.findings] == ["exposures: not authorized."]
+
+
+def test_faults_at_the_same_time_are_all_found() -> None:
+    names = ("CRC32 places the keys", "a required field is null", "one variation falls back")
+
+    def planted(sent: Sent) -> Sent | None:
+        for name in names:
+            sent = FAULTS[name][1](sent) or sent
+        return sent
+
+    assert found(map(planted, healthy())) == [FAULTS[name][0] for name in names]
+
+
+def test_outcomes_without_a_flag_are_no_fault() -> None:
+    """Metrics read them, and many of their units may never have been exposed."""
+    sent = [without_flag(each) if each.kind == "outcome" else each for each in healthy()]
+    others = [each.with_body(unitId=f"ticket{each.at}") for each in sent if each.kind == "outcome"]
+    assert found([*sent, *others]) == []
+
+
+def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> None:
+    metric = "refunds: {event: refund, kind: mean, aggregate: count, window: 1h, goal: decrease, unit: plan}"
+    contract = load_contract(CONTRACT.text.replace("  metrics:\n", f"  metrics:\n    {metric}\n", 1), "route.yaml")
+    sent = healthy()
+    refund = without_flag(next(each for each in sent if each.kind == "outcome")).with_body(
+        event="refund", unitId="team"
+    )
+    assert found([*sent, *[refund] * 9], contracts=(contract,)) == []
+
+
+def test_every_finding_is_planted_here() -> None:
+    elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
+    assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)

@@ -1,0 +1,213 @@
+"""`evidence unit`: the records of a unit, their fates, and whether the unit counts."""
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from cli.main import main
+from cli.serve import unit_page
+from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
+from contracts.durations import DAY
+from contracts.errors import UnknownUnit
+from contracts.fates import UNJOINED_REASONS
+from readout.unit.path import about_unknown, path_in, path_of
+from readout.unit.result import PathOfUnit
+from readout.unit.words import REASONS, headline
+from sinks.committing.commit import recover
+from sinks.committing.lineage import open_lake
+from sinks.maintenance.retention import Keep, Retention
+from sinks.storage import LocalStorage
+from sinks.views import connect
+from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
+from tests.readout.lakes import joined
+from tests.readout.unit.lakes import HOSTILE, written
+
+TWICE: Final = """\
+twice  route
+
+Counts in the readout as control
+It met another variation later. It counts all the same. Its window of control has no outcome.
+
+   time (UTC)           record    fate
+────────────────────────────────────────────────────────────────
+1   7 Jun 01:00:00  ┌   exposure  joined  control · a, p, r
+2         02:00:00  │┌  exposure  joined  candidate · b, p, r
+3         03:00:00  ││  outcome   joined  candidate · resolved 1
+    8 Jun 01:00:00  └│  window            control · ended
+          02:00:00   └  window            candidate · ended
+
+metric         value   from record
+──────────────────────────────────
+Resolved   none came
+"""
+
+
+@pytest.fixture(scope="module")
+def lake(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return written(tmp_path_factory.mktemp("lake"))
+
+
+@pytest.fixture(scope="module")
+def path(lake: Path) -> Iterator[Callable[[str], PathOfUnit]]:
+    with closing(connect(lake)) as connection:
+        yield partial(path_in, connection)
+
+
+def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
+    monkeypatch.setenv("EVIDENCE_LAKE", str(lake))
+    monkeypatch.setattr("sys.argv", ["evidence", "unit", *arguments])
+    with pytest.raises(SystemExit) as exited:
+        main()
+    return int(exited.value.code or 0)
+
+
+@pytest.mark.parametrize(
+    ("unit", "answer", "why"),
+    [
+        ("clean", "Counts in the readout as control", ""),
+        ("twice", "Counts in the readout as control", "It met another variation later."),
+        ("fell back", "Counts in the readout as candidate", "A fallback ran"),
+        ("too late", "Counts in the readout as control", "Its window of control has no outcome."),
+        ("open", "Counts in the readout as candidate", ""),
+        ("excluded", "Does not count in the readout: its exposure names another kind of unit than the flag file", ""),
+        ("refused", "Does not count in the readout: its exposure has a missing or wrong field", ""),
+        ("nobody", "Does not count in the readout: it has no exposure, so no variation is known to have run", ""),
+    ],
+)
+def test_the_answer_comes_first(path: Callable[[str], PathOfUnit], unit: str, answer: str, why: str) -> None:
+    (under,) = path(unit).flags
+    assert headline(under) == answer
+    assert why in under.why
+
+
+def test_every_record_has_its_fate(path: Callable[[str], PathOfUnit]) -> None:
+    """Also one that misspells the flag: the unit is under no other."""
+    (under,) = path("clean").flags
+    assert [(each.place, each.fate, each.reason) for each in under.records] == [
+        ("exposures/0/0", "joined", None),
+        ("outcomes/0/0", "joined", None),
+        ("outcomes/0/1", "joined", None),
+        ("outcomes/0/2", "unjoined", "duplicate"),
+        ("outcomes/0/3", "refused", "unknown_flag"),
+    ]
+
+
+def test_a_metric_names_the_record_that_decided(path: Callable[[str], PathOfUnit]) -> None:
+    (metric,) = path("clean").flags[0].metrics
+    assert (metric.value, metric.is_known, metric.records) == (1.0, True, ["outcomes/0/1"])
+
+
+def test_a_metric_of_an_open_window_is_not_known(path: Callable[[str], PathOfUnit]) -> None:
+    (metric,) = path("open").flags[0].metrics
+    assert (metric.value, metric.is_known) == (None, False)
+
+
+def test_metrics_may_differ_in_case_alone(tmp_path: Path) -> None:
+    alike = FLAG + FLAG.splitlines()[-1].replace("resolved:", "Resolved:")
+    lab = Lab(contracts=(contract(alike),))
+    lab.publish("exposures", exposure("u", 1))
+    lab.publish("outcomes", outcome("u", 2))
+    lake = joined(tmp_path, lab, everything=True)
+    assert [(each.name, each.value) for each in path_of(lake, "u").flags[0].metrics] == [
+        ("resolved", 1.0),
+        ("Resolved", 1.0),
+    ]
+
+
+def test_a_unit_under_two_flags_has_a_timeline_for_each(path: Callable[[str], PathOfUnit]) -> None:
+    found = path("both").flags
+    assert [(each.flag_key, each.counts_as, len(each.records)) for each in found] == [
+        ("other", "candidate", 2),
+        ("route", "control", 2),
+    ]
+
+
+def test_a_record_that_names_its_unit_alone_counts_for_each_flag(path: Callable[[str], PathOfUnit]) -> None:
+    metrics = [metric for under in path("both").flags for metric in under.metrics]
+    assert [(each.name, each.value, each.records) for each in metrics] == [
+        ("resolved", 1.0, ["outcomes/0/7"]),
+        ("refunds", None, []),  # reads the events of the customer
+        ("resolved", 1.0, ["outcomes/0/7"]),
+    ]
+
+
+def test_the_terminal_shows_windows_beside_the_records(
+    lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(lake, monkeypatch, "twice") == 0
+    assert capsys.readouterr().out.strip() == TWICE.strip()
+
+
+def test_json_has_the_same(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(lake, monkeypatch, "fell back", "--json") == 0
+    found = json.loads(capsys.readouterr().out)
+    assert found["unit_id"] == "fell back"
+    assert found["flags"][0]["windows"][0]["marks"] == ["fallback_contaminated"]
+
+
+def test_exposures_link_to_their_traces(
+    lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    pattern = "https://traces.example.com/{traceId}?tab=1"
+    monkeypatch.setenv("EVIDENCE_TRACE_URL", pattern)
+    assert run(lake, monkeypatch, "fell back") == 0
+    assert "trace of 1  https://traces.example.com/a%2F%3Cb%3E?tab=1\n" in capsys.readouterr().out
+    assert '<a href="https://traces.example.com/a%2F%3Cb%3E?tab=1">trace</a>' in unit_page(
+        str(lake), "fell back", pattern
+    )
+    assert "trace a/&lt;b&gt;" in unit_page(str(lake), "fell back")
+
+
+def test_an_id_stays_text(lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(lake, monkeypatch, HOSTILE) == 0
+    assert capsys.readouterr().out.startswith(r"<b>'\x1b[1m\u202e  route")
+    shown = unit_page(str(lake), HOSTILE)
+    assert "Counts in the readout as control" in shown
+    assert "<b>&lt;b&gt;&#39;" in shown
+
+
+def test_the_name_of_a_metric_stays_text(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    lab = Lab(contracts=(contract(FLAG.replace("resolved:", '"spent [/usd]":')),))
+    lab.publish("exposures", exposure("u", 1))
+    assert run(joined(tmp_path, lab), monkeypatch, "u") == 0
+    assert "\nSpent [/usd]  " in capsys.readouterr().out
+
+
+def test_an_unknown_unit_is_an_error_in_one_line(
+    lake: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(lake, monkeypatch, "claen'") == 1
+    assert capsys.readouterr().err == "evidence: the lake has no record of claen'; similar ones: clean\n"
+
+
+def test_deleted_facts_and_records_are_no_missing_ones(tmp_path: Path) -> None:
+    storage = LocalStorage(written(tmp_path))
+
+    def expire(keep: Keep) -> None:
+        base = recover(storage, 0)
+        assert base is not None
+        Retention(storage, keep, clock=lambda: NOON + 3 * DAY, new_id=lambda: "ab").expire(base)
+
+    expire(Keep(facts=2 * DAY))
+    assert path_of(tmp_path, "twice").flags[0].why == "its fact was deleted because of its age"
+    expire(Keep(events=2 * DAY))
+    with pytest.raises(UnknownUnit, match="unless it is from before 2026-06-09"):
+        path_of(tmp_path, "twice")
+
+
+def test_a_lake_without_records_says_so(tmp_path: Path) -> None:
+    open_lake(LocalStorage(tmp_path), lambda: "lake")
+    assert about_unknown(tmp_path, "u") == (
+        "the lake has no record of u, nor of any other unit yet; see: evidence status"
+    )
+
+
+def test_every_reason_has_words() -> None:
+    assert REASONS.keys() == {*OF_DEAD_LETTERS, *UNJOINED_REASONS, "rerouted"}
