@@ -55,6 +55,9 @@ EVENT: Final = pa.schema(
         pa.field("headers", pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))),
         # exposures: the trace of the request
         pa.field("trace_id", pa.string()),
+        pa.field("cancelled", pa.bool_()),
+        # CRC-32 of `value`, signed; with the event time, it is the duplicate key of an event without an ID
+        pa.field("checksum", pa.int32()),
     ]
 )
 

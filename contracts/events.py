@@ -155,6 +155,7 @@ class Exposure(_Event):
     retrieval_profile: Name
     fallback_used: bool = Field(description="Whether a fallback ran instead of the assigned route.")
     failed: bool | None = Field(None, description="Whether the call failed and the user got no answer.")
+    cancelled: bool | None = Field(None, description="Whether the call was cancelled before any answer.")
     reason: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
         None, description="Why the flag chose this variation."
     )

@@ -190,6 +190,15 @@ def _segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
     return kept if kept or isinstance(value, list) else None
 
 
+def _cancelled(value: Json, odd: list[OddField]) -> bool | None:
+    """Read a boolean. Other values are ignored, as they were before the contract had this field."""
+    answer = _boolean(value)
+    if answer is None or isinstance(answer, bool):
+        return answer
+    odd.append(OddField("cancelled", "no boolean"))
+    return None
+
+
 def _up_to(most: int, name: str) -> Callable[[Json, list[OddField]], str | None]:
     """Return what reads a text of so many characters."""
 
@@ -206,6 +215,7 @@ def _up_to(most: int, name: str) -> Callable[[Json, list[OddField]], str | None]
 _DESCRIPTIONS: Final[Mapping[str, Callable[[Json, list[OddField]], Json]]] = {
     "attributes": _attributes,
     "segments": _segments,
+    "cancelled": _cancelled,
     "reason": _up_to(_LONGEST_REASON, "reason"),
     "traceId": _up_to(_LONGEST_NAME, "traceId"),
 }

@@ -263,7 +263,9 @@ class Unit:
         opener = next(event for event in counted if event.kind == "exposure")
         fact = fact_row(counted, self._contracts[opener.contract_version], crosses=crosses)
         self.rows.facts.append(fact | {"partition": self._partition, "checkpoint": close.checkpoint})
-        self.rows.events += [joined_row(event, opener, self._partition) for event in counted]
+        self.rows.events += [
+            joined_row(event, opener, self._partition, self._contracts[event.contract_version]) for event in counted
+        ]
 
     def _unjoin(self, reason: str, event: AuditedEvent) -> None:
         self.rows.unjoined.append(unjoined_row(event, reason, self._partition))

@@ -40,22 +40,25 @@ class AuditedEvent:
     severity: str | None = None
     confirmed: bool | None = None
     trace_id: str | None = None
+    cancelled: bool | None = None
+    checksum: int | None = None
 
 
-_JOINED: Final = (
+_DECODED: Final = (
     *("flag_key", "unit_id", "kind", "topic", "offset", "event", "event_time", "variation"),
     *("model_route", "prompt_version", "retrieval_profile", "fallback_used", "failed"),
-    *("guardrail", "severity", "confirmed", "contract_version", "trace_id"),
+    *("guardrail", "severity", "confirmed", "contract_version"),
+    *("event_id", "checksum", "assignment_unit", "cancelled"),
 )
-_joined_cells: Final = attrgetter(*_JOINED)
-_UNJOINED: Final = ("topic", "offset", "event_time", "flag_key", "unit_id", "variation", "contract_version")
+_decoded_cells: Final = attrgetter(*_DECODED)
 
 
-def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int) -> TableRow:
-    """Return the row of the table events for an event of the window that `opener` opened."""
+def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contract: Contract) -> TableRow:
+    """Return the row of the table events for an event of the window that `opener` opened; `contract` is the event's."""
     return {
-        **dict(zip(_JOINED, _joined_cells(event), strict=True)),
-        "values": dict(event.values),
+        **_decoded(event),
+        "attributes": _kept_attributes(event, contract),
+        "trace_id": event.trace_id,
         "fact_variation": opener.variation,
         "window_start": opener.event_time,
         "mismatched": event.variation != opener.variation,
@@ -66,7 +69,8 @@ def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int) -> Tab
 def unjoined_row(event: AuditedEvent, reason: str, partition: int) -> TableRow:
     """Return the row of the table unjoined for an event that belongs to no fact."""
     return {
-        **{name: getattr(event, name) for name in _UNJOINED},
+        **_decoded(event),
+        "attributes": dict(event.attributes or {}),
         "value": (unframed(event.value) or event.value).decode(),
         "reason": reason,
         "partition": partition,
@@ -113,12 +117,23 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "metrics": _metrics([event for event in outcomes if event.variation == opener.variation], opener, contract),
         "flags": [mark for mark, applies in marks.items() if applies],
         "clean": not any(marks.values()),
-        "attributes": {
-            name: text
-            for name, text in (opener.attributes or {}).items()
-            if contract.attributes is None or name in contract.attributes
-        },
+        "attributes": _kept_attributes(opener, contract),
         "contract_version": opener.contract_version,
+    }
+
+
+def _decoded(event: AuditedEvent) -> TableRow:
+    return {
+        **dict(zip(_DECODED, _decoded_cells(event), strict=True)),
+        "values": dict(event.values),
+        "segments": None if event.segments is None else list(event.segments),
+    }
+
+
+def _kept_attributes(event: AuditedEvent, contract: Contract) -> dict[str, str]:
+    attributes = event.attributes or {}
+    return {
+        name: text for name, text in attributes.items() if contract.attributes is None or name in contract.attributes
     }
 
 

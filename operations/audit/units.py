@@ -175,6 +175,8 @@ def _differences(row: TableRow, right: TableRow) -> Iterator[str]:
         found = row[name]
         if name == "trace_id" and found is None:  # earlier versions ignored the field
             continue
+        if row.get("checksum", 0) is None and found in (None, {}):  # formats 1 and 2 have fewer columns
+            continue
         if name == "metrics" and found.keys() == expected.keys():
             is_right = all(
                 math.isclose(found[each], expected[each], rel_tol=_ROUNDING, abs_tol=_ROUNDING) for each in found

@@ -11,6 +11,7 @@ from itertools import chain, compress
 from math import isnan
 from operator import attrgetter
 from typing import Any, Final
+from zlib import crc32
 
 import numpy as np
 import numpy.typing as npt
@@ -154,6 +155,7 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
         "attributes": _maps([struct.attributes for struct in structs]),
         "segments": _lists([struct.segments for struct in structs]),
         "value": rows.values,
+        "checksum": _checksums(records),
         "key": pa.array([record.key for record in records], pa.binary()),
         "headers": _headers(rows.headers),
     }
@@ -162,6 +164,7 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
         case "exposure":
             columns["fallback_used"] = pa.array([struct.fallback_used for struct in structs], pa.bool_())
             columns["failed"] = pa.array([struct.failed for struct in structs], pa.bool_())
+            columns["cancelled"] = pa.array([struct.cancelled for struct in structs], pa.bool_())
             columns["trace_id"] = pa.array([struct.trace_id for struct in structs], pa.string())
         case "outcome":
             columns["values"] = _metrics(structs, reader)
@@ -199,6 +202,11 @@ def _offsets_of(records: Sequence[Record]) -> npt.NDArray[np.int64]:
     if count and records[-1].offset - records[0].offset == count - 1:
         return np.arange(records[0].offset, records[0].offset + count)
     return np.fromiter(map(attrgetter("offset"), records), np.int64, count)
+
+
+def _checksums(records: Sequence[Record]) -> pa.Int32Array:
+    checksums = np.fromiter(map(crc32, map(attrgetter("value"), records)), np.uint32, len(records))
+    return pa.array(checksums.view(np.int32))  # Delta and several warehouses have no unsigned type
 
 
 def _maps(maps: Sequence[dict[str, str] | None]) -> pa.MapArray:

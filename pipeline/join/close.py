@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.records import unframed
-from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts
+from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts, kept_attributes
 from pipeline.join.fates import FATES, JOINED, LATE, NO_EXPOSURE, UNDECIDED, Events, Fates, decide, read_events
 from pipeline.join.open_events import (
     END_OF_TIME,
@@ -151,6 +151,7 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
             "fact_variation": variation.at(fact_of_event).texts(),
             "window_start": pa.array(start[fact_of_event], TIMESTAMP),
             "partition": given.partition,
+            "attributes": kept_attributes(events.contract.at(mine), rows["attributes"]),
             "mismatched": pa.array(is_mismatched),
             "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),  # none instead of null
         }

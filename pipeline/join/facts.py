@@ -95,7 +95,7 @@ class Facts:
             "metrics": self._metrics.maps[mine],
             "flags": pa.ListArray.from_arrays(offsets(row, len(opened)), pa.array(MARKS).take(pa.array(mark))),
             "clean": pa.array(~marked.any(axis=1)),
-            "attributes": _kept(contract, opened["attributes"]),
+            "attributes": kept_attributes(contract, opened["attributes"]),
             "partition": partition,
             "checkpoint": checkpoint,
         }
@@ -139,7 +139,7 @@ def _is_excluded(contract: Coded, segments: pa.ListArray) -> Booleans:
     return found
 
 
-def _kept(contract: Coded, attributes: pa.ChunkedArray) -> pa.MapArray:
+def kept_attributes(contract: Coded, attributes: pa.ChunkedArray) -> pa.MapArray:
     """Return the attributes that the contracts keep."""
     keys, values, row = entries(attributes)
     named = contract.at(row).paired(Coded.of(keys))

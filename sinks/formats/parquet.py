@@ -24,7 +24,7 @@ ROW_GROUP_ROWS: Final = 122_880
 BUFFER_BYTES: Final = 2**20
 """Pages are collected before they are written: each write takes the GIL from other threads."""
 
-UNREPEATED: Final = frozenset({"unit_id", "value", "trace_id"})
+UNREPEATED: Final = frozenset({"unit_id", "value", "trace_id", "event_id", "checksum"})
 """Columns that a dictionary does not shrink."""
 
 FILTERED: Final = frozenset(

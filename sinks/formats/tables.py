@@ -69,6 +69,7 @@ EVENTS: Final = pa.schema(
         _must("values", _NUMBERS),
         *_like_events(*DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
         *_like_events("contract_version", "trace_id"),
+        *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
     ]
 )
 
@@ -78,6 +79,10 @@ UNJOINED: Final = pa.schema(
         _PARTITION,
         *_like_events("offset", "event_time"),
         *_texts("flag_key", "unit_id", "variation", "value", "contract_version"),
+        # The decoded event, so that readouts can count late records. Files of formats 1 and 2 lack these.
+        *(pa.field(name, _text) for name in ("kind", "event")),
+        *_like_events("values", *DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
+        *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
     ]
 )
 

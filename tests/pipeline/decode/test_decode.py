@@ -1,6 +1,7 @@
 """The decoder turns records into columns and refusals."""
 
 import json
+import zlib
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -92,6 +93,8 @@ def test_an_exposure_becomes_a_row() -> None:
         "fallback_used": False,
         "failed": None,
         "trace_id": None,
+        "cancelled": None,
+        "checksum": int.from_bytes(zlib.crc32(value).to_bytes(4), signed=True),
         "values": None,
         "guardrail": None,
         "severity": None,

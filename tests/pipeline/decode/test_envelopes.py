@@ -2,6 +2,7 @@
 
 import json
 import time
+import zlib
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -56,7 +57,8 @@ def test_an_event_in_an_envelope_is_decoded_like_a_plain_one(kind: Kind, form: s
     bare = row(decode(kind, a_record(plain)))
     record = record_of(form, plain)
     headers = [{"key": name, "value": value} for name, value in record.headers] or None
-    assert row(decode(kind, record)) == bare | {"value": record.value, "headers": headers}
+    checksum = int.from_bytes(zlib.crc32(record.value).to_bytes(4), signed=True)
+    assert row(decode(kind, record)) == bare | {"value": record.value, "checksum": checksum, "headers": headers}
 
 
 _NUMBERS: Final = st.one_of(
@@ -101,7 +103,7 @@ def test_any_valid_event_in_any_envelope_has_the_columns_of_the_plain_one(event:
         plain["event_id"] = plain["event_id"] or CE_ID
         if json.loads(value).get("timestamp") is None:
             plain["event_time"] = parse_time(CE_TIME)
-    same = {*EVENT.names} - {"value", "headers"}
+    same = {*EVENT.names} - {"value", "checksum", "headers"}
     assert {name: wrapped[name] for name in same} == {name: plain[name] for name in same}
 
 

@@ -23,7 +23,7 @@ from tests.pipeline.decode.test_decode import decode, row
 def columns(kind: Kind, record: Record) -> dict[str, Any]:
     """Return the columns, except for the bytes of the record and the columns that an envelope adds."""
     found = row(decode(kind, record))
-    return {name: found[name] for name in found.keys() - {"value", "headers", "event_id", "event_time"}}
+    return {name: found[name] for name in found.keys() - {"value", "checksum", "headers", "event_id", "event_time"}}
 
 
 def plain(kind: Kind) -> dict[str, Any]:
