@@ -35,6 +35,7 @@ COMMANDS: Final = {
     "plan": Listed("cli.plan", "plan", "Say how long a test takes until it can show a change."),
     "serve": Listed("cli.serve", "serve", "Show all experiments and their readouts as web pages."),
     "signals": Listed("cli.signals.cli", "signals", "List rollback signals, or explain one."),
+    "signals ack": Listed("cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."),
     "backtest": Listed("cli.signals.cli", "backtest", "Show what the rollback rules of a flag would have done."),
     "unit": Listed("cli.unit", "unit", "Show what became of one unit, and whether it counts."),
     "forget": Listed("cli.forget", "forget", "Remove units from the lake for good."),
@@ -87,6 +88,8 @@ def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name f
 
 class _Commands(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - see `load_command`
+        if (two_words := " ".join(args[:2])) in COMMANDS:  # `signals` takes an ID, so it cannot be a group
+            return two_words, load_command(two_words), args[2:]
         name, _, rest = super().resolve_command(ctx, args)
         return name, load_command(str(name)), rest
 

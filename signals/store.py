@@ -3,18 +3,23 @@
 The signals of a scope are numbered, and each number is a file that is created once. So workers that die, or find the
 same harm at the same time, raise it once. The end of a signal is a second file. An empty file beside each says that it
 was published; what lacks one is published again.
+
+A severe issue also holds its release after it has ended, until someone acknowledges it. The worker that ends one marks
+it as held, so signals that versions before 0.2.0 ended need no acknowledgement.
 """
 
 import hashlib
 import json
+import re
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
-from pydantic import ValidationError
+from pydantic import BaseModel, ValidationError
 
 from contracts.durations import DAY, MINUTE
 from contracts.errors import DamagedFile
-from signals.signal import Scope, Signal
+from signals.signal import Scope, Signal, Time
+from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
 
 QUIET: Final = 30 * MINUTE
@@ -25,9 +30,30 @@ _JUDGED: Final = "signals/judged"
 _SENT: Final = ".sent"
 _SUFFIX: Final = ".json"
 _ENDED: Final = ".ended"
+_HELD: Final = ".held"
+_ACKNOWLEDGED: Final = ".acknowledged"
+
+_TAGGED: Final = re.compile(rf"{_DIRECTORY}/([0-9a-f]+)_")
+"""Names begin with the tag of their flag since 0.2.0, so that a reader can skip those of other flags."""
 
 _LASTED: Final = DAY
 """How long signals count whose file is named by their ID: earlier versions wrote them once a day, without an end."""
+
+
+class Acknowledgement(BaseModel, frozen=True):
+    """A person's statement that a severe issue no longer holds its release."""
+
+    time: Time
+    why: str
+    by: str
+
+
+class Review(NamedTuple):
+    """A signal of a severe issue that needs an acknowledgement."""
+
+    signal: Signal
+    acknowledgement: Acknowledgement | None
+    """None while it awaits one."""
 
 
 class SignalStore:
@@ -38,10 +64,29 @@ class SignalStore:
         self._files: dict[str, Signal] = {}
         """What was read or written, by file name without suffix; `.ended` stays, as that is another state."""
 
-    def all(self) -> list[Signal]:
-        """Return all signals as they are now, oldest first. Raises DamagedFile."""
-        self._read(self._storage.list(_DIRECTORY))
-        return sorted(self._known(), key=lambda signal: (signal.time, signal.id))
+    def all(self, flag_key: str | None = None) -> list[Signal]:
+        """Return the signals of a flag, or of all flags, as they are now, oldest first. Raises DamagedFile."""
+        self._read(self._list(flag_key))
+        signals = [signal for signal in self._known() if flag_key in {None, signal.flag_key}]
+        return sorted(signals, key=lambda signal: (signal.time, signal.id))
+
+    def reviews(self, flag_key: str | None = None) -> dict[str, Review]:
+        """Return the severe issues that await an acknowledgement or have one, by ID, oldest first.
+
+        An acknowledgement does not cover reports that came after it. Raises DamagedFile.
+        """
+        issues = [signal for signal in self.all(flag_key) if signal.kind == "severe_issue"]
+        names = set(self._list(flag_key)) if issues else set()
+        reviews = {}
+        for signal in issues:
+            if signal.ended is None or self._name(signal) + _HELD in names:
+                reviews[signal.id] = Review(signal, self._acknowledgement(signal, names))
+        return reviews
+
+    def acknowledge(self, signal: Signal, acknowledgement: Acknowledgement) -> None:
+        """Record the acknowledgement of a signal that `reviews` has returned, durably."""
+        name = f"{self._name(signal)}.{acknowledgement.time:016d}{_ACKNOWLEDGED}"
+        self._storage.create_once(name, acknowledgement.model_dump_json().encode())
 
     def newest(self, flag_key: str, rule: str) -> dict[Scope, Signal]:
         """Return the open signal of each scope of a rule, or else the last one that ended; `all` reads them before."""
@@ -64,6 +109,8 @@ class SignalStore:
         if all(known.id != signal.id for known in self._known()):
             return False
         name = self._name(signal) + _ENDED
+        if signal.kind == "severe_issue" and name not in self._files:
+            self._storage.create_once(self._name(signal) + _HELD, b"")
         is_new = self._storage.create_once(name, signal.to_bytes())
         if is_new:
             self._files[name] = signal
@@ -93,6 +140,27 @@ class SignalStore:
         self._storage.create_once(name, b"")
         self._storage.delete(*(other for other in self._storage.list(_JUDGED) if other < name))
 
+    def _list(self, flag_key: str | None) -> list[str]:
+        """Return the names of the files that may be about a flag."""
+        names = self._storage.list(_DIRECTORY)
+        if flag_key is None:
+            return names
+        tag = flag_tag(flag_key)
+        return [name for name in names if not (tagged := _TAGGED.match(name)) or tagged[1] == tag]
+
+    def _acknowledgement(self, signal: Signal, names: Iterable[str]) -> Acknowledgement | None:
+        prefix = f"{self._name(signal)}."
+        latest = max((name for name in names if name.startswith(prefix) and name.endswith(_ACKNOWLEDGED)), default=None)
+        if latest is None:
+            return None
+        try:
+            acknowledgement = Acknowledgement.model_validate_json(self._storage.read(latest))
+        except ValidationError as error:
+            raise DamagedFile(f"{latest} was changed after it was written; delete it and acknowledge again") from error
+        # A signal ends within a minute after its reports have been quiet.
+        is_reported_again = signal.ended is not None and signal.ended - QUIET - MINUTE > acknowledgement.time
+        return None if is_reported_again else acknowledgement
+
     def _known(self) -> Iterator[Signal]:
         """Yield each signal in its last state."""
         files = dict(self._files)  # another thread may add to them
@@ -115,7 +183,8 @@ class SignalStore:
         return next(name for name, known in self._files.items() if known.id == signal.id).removesuffix(_ENDED)
 
     def _next_name(self, scope: Scope) -> str:
-        prefix = f"{_DIRECTORY}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}-"
+        digest = hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]
+        prefix = f"{_DIRECTORY}/{flag_tag(scope.flag_key)}_{digest}-"
         numbers = [int(name[len(prefix) :]) for name in self._files if name.startswith(prefix) and name[-1].isdigit()]
         return f"{prefix}{max(numbers, default=0) + 1:06d}"
 

@@ -1,6 +1,7 @@
 """The commands `evidence signals` and `evidence backtest`."""
 
 import json
+import os
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,8 +11,9 @@ import typer
 
 from cli.console import JsonOption, print_table, say, write
 from cli.signals import terminal
-from contracts.errors import EvidenceError
+from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
+from contracts.text import safe
 from operations.dead_letters.reading import parse_moment
 from pipeline.flag_directory import flag_files
 from pipeline.settings import load
@@ -20,18 +22,21 @@ from signals.backtest import latest_contract, read_history
 from signals.detectors import detectors_of
 from signals.explanation import explanation
 from signals.signal import Signal
-from signals.store import SignalStore
+from signals.store import Acknowledgement, SignalStore
 from sinks.committing.lineage import read_lake
 from sinks.storage import open_storage
 
 
 def signals(
     signal: Annotated[
-        str | None, typer.Argument(metavar="ID", help="Explain this signal; its first digits do.")
+        str | None, typer.Argument(metavar="ID", help="Explain the signal whose ID begins like this.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the rollback signals of all flags, those first that continue, or explain one."""
+    """List the rollback signals of all flags, open ones first, or explain one.
+
+    To acknowledge a severe issue: evidence signals ack ID --why TEXT
+    """
     settings = load()
     lake = settings.lake
     storage = open_storage(lake)
@@ -50,6 +55,32 @@ def signals(
         say(json.dumps(about, ensure_ascii=False))
     else:
         print_table(terminal.explained(about, _now(), settings.trace_url))
+
+
+def acknowledge(
+    signal: Annotated[str, typer.Argument(metavar="ID", help="The signal's ID, or its first digits.")],
+    why: Annotated[str, typer.Option(metavar="TEXT", help="Why the release may continue. Readouts show it.")],
+) -> None:
+    """Acknowledge a severe issue, so that it no longer holds the release.
+
+    The lake keeps the reason, the time and your user name. Do not put personal data into the reason.
+    """
+    if not why.strip():
+        raise SettingsError("--why is empty; say why the release may continue")
+    storage = open_storage(load().lake)
+    read_lake(storage)
+    store = SignalStore(storage)
+    chosen = _chosen(store.all(), signal)
+    if chosen.id not in store.reviews(chosen.flag_key):
+        reason = "it ended before the upgrade to 0.2.0" if chosen.kind == "severe_issue" else "it ends with its harm"
+        say(f"Signal {chosen.id} needs no acknowledgement: {reason}.")
+        return
+
+    user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
+    store.acknowledge(chosen, Acknowledgement(time=_now(), why=safe(why.strip()), by=user))
+    say(f"Acknowledged {chosen.id}: {safe(chosen.summary)}.")
+    if chosen.ended is None:
+        say("The signal stays open until 30 minutes after the last report. A later report needs a new acknowledgement.")
 
 
 def backtest(

@@ -1,6 +1,6 @@
 """Rollback signals in the lake: each is stored once, and is unsent until a broker has acknowledged it."""
 
-from signals.store import SignalStore
+from signals.store import Acknowledgement, SignalStore
 from tests.memory_storage import MemoryStorage
 from tests.signals.test_signal import SIGNAL
 
@@ -40,3 +40,36 @@ def test_a_signal_is_unsent_until_a_broker_has_it() -> None:
     assert store.unsent() == [SIGNAL]
     store.mark_sent(SIGNAL)
     assert (store.unsent(), store.all()) == ([], [SIGNAL])
+
+
+ISSUE = SIGNAL.model_copy(update={"kind": "severe_issue"})
+SEEN = Acknowledgement(time=ISSUE.time + HOUR, why="a test of the reviewers", by="kim")
+
+
+def test_a_severe_issue_awaits_acknowledgement_after_it_has_ended() -> None:
+    storage = MemoryStorage()
+    store = SignalStore(storage)
+    ended = ISSUE.model_copy(update={"ended": ISSUE.time + HOUR})
+    store.add(ISSUE)
+    store.end(ended)
+    assert SignalStore(storage).reviews(ISSUE.flag_key) == {ISSUE.id: (ended, None)}
+    store.acknowledge(ended, SEEN)
+    assert SignalStore(storage).reviews(ISSUE.flag_key) == {ISSUE.id: (ended, SEEN)}
+    assert SignalStore(storage).reviews("another flag") == {}
+
+
+def test_an_acknowledgement_does_not_cover_later_reports() -> None:
+    store = SignalStore(MemoryStorage())
+    store.add(ISSUE)
+    store.acknowledge(ISSUE, SEEN)
+    store.end(ISSUE.model_copy(update={"ended": SEEN.time + HOUR}))
+    assert store.reviews()[ISSUE.id].acknowledgement is None
+
+
+def test_an_issue_that_an_earlier_version_has_ended_needs_no_acknowledgement() -> None:
+    storage = MemoryStorage()
+    storage.create_once("signals/0123456789abcdef-000001.json", ISSUE.to_bytes())
+    assert [*SignalStore(storage).reviews(ISSUE.flag_key)] == [ISSUE.id]
+    ended = ISSUE.model_copy(update={"ended": ISSUE.time + HOUR})
+    storage.create_once("signals/0123456789abcdef-000001.ended", ended.to_bytes())
+    assert SignalStore(storage).reviews(ISSUE.flag_key) == {}

@@ -1,0 +1,50 @@
+"""What a manifest records about the rows of a table file, so that readers can skip the file without opening it."""
+
+import hashlib
+from dataclasses import dataclass, field
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+NO_FLAG: Final = "-"
+"""The tag of rows that name no flag."""
+
+ANY_FLAG: Final = "*"
+"""The tag of a file with too many flag keys to list; refused records can have any number."""
+
+_MOST_TAGS: Final = 500
+
+
+def flag_tag(flag_key: str | None) -> str:
+    """Return a short hash of a flag key. Keys would make manifests five times as large; a collision costs a read."""
+    if flag_key is None:
+        return NO_FLAG
+    return hashlib.sha256(flag_key.encode(errors="replace")).hexdigest()[:5]
+
+
+@dataclass(slots=True)
+class FileIndex:
+    """Collects the flags of the rows of one file, or their event times if the table has no flags."""
+
+    _flag_keys: set[str | None] = field(default_factory=set)
+    _event_times: list[int] = field(default_factory=list)
+
+    def add(self, rows: pa.Table) -> None:
+        """Include rows that are written to the file."""
+        if "flag_key" in rows.column_names:
+            self._flag_keys.update(rows["flag_key"].unique().to_pylist())
+        elif len(rows):
+            self._flag_keys.add(None)
+            self._event_times += [extreme.value for extreme in pc.min_max(rows["event_time"]).values()]
+
+    def fields(self) -> dict[str, object]:
+        """Return the fields of the file's `FileRef`."""
+        tags = ANY_FLAG
+        if len(self._flag_keys) <= _MOST_TAGS:
+            tags = " ".join(sorted(map(flag_tag, self._flag_keys)))
+        return {
+            "flag_tags": tags,
+            "min_event_time": min(self._event_times, default=None),
+            "max_event_time": max(self._event_times, default=None),
+        }
