@@ -81,6 +81,7 @@ class FlagsInUse:
                 source = f"{socket.gethostname()}:{contract.file}"
                 self._store.release(Release(contract.flag_key, contract.version, changed_at, source), len(releases))
                 releases = self._store.releases()
+        self._store.index_releases()
         latest = _latest(releases)
         self._report(latest)
         self._book = _book_of(self._store, latest)

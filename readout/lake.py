@@ -18,7 +18,7 @@ from sinks.query.flag_views import metric_columns, view_name
 from sinks.query.sql_text import quoted
 from sinks.query.unit_views import is_same_question
 from sinks.storage import open_storage
-from sinks.views import reading
+from sinks.views import reading, unaccounted
 from sinks.warehouse.views import unmatched
 
 _DAY: Final = timedelta(days=1)
@@ -41,10 +41,10 @@ def observe(lake: str | Path, flag_key: str, now: datetime, state: Checkpoints |
     """
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
-        signals = SignalStore(open_storage(str(lake))).all()
+        signals = SignalStore(open_storage(str(lake))).all(flag_key)
         return observed_in(connection, signals, flag_key, now, state)
 
-    with reading(lake, read, state.checkpoints if state else None) as observed:
+    with reading(lake, read, state.checkpoints if state else None, flag=flag_key, flag_views=False) as observed:
         return observed
 
 
@@ -92,7 +92,7 @@ def observed_in(
         ],
         marks={mark: population.counts(mark) for mark in ("answered", *INCIDENTS.values())},
         refused=state.refused if state else _refused(connection, flag_key),
-        unaccounted=state.unaccounted if state else _unaccounted(connection),
+        unaccounted=state.unaccounted if state else unaccounted(connection),
         signals=[*_seen(signals, flag_key, now)],
         sql=_sql(population, metrics),
         deleted=[*_deleted(population, first)],
@@ -112,15 +112,6 @@ def dead_letters(connection: duckdb.DuckDBPyConnection) -> dict[str, dict[str, i
 def _refused(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[str, int]:
     query = f"SELECT variation, count(*) FROM ({_LOST}) WHERE flag_key = ? AND variation IS NOT NULL GROUP BY variation"  # noqa: S608 - our own query
     return dict(connection.execute(query, [flag_key]).fetchall())
-
-
-def _unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
-    """Return how many records of all flags have no fate. That reads the whole lake, so it is counted only once."""
-    connection.execute(
-        "CREATE TEMP TABLE IF NOT EXISTS unaccounted AS "
-        "SELECT coalesce(sum(abs(unaccounted)), 0)::BIGINT AS records FROM account"
-    )
-    return int(connection.sql("FROM unaccounted").fetchall()[0][0])
 
 
 def _deleted(population: Population, first: datetime | None) -> Iterator[str]:

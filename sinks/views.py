@@ -1,41 +1,40 @@
 """The lake in DuckDB: a connection with the views that `views.sql` and `flag_views.py` define.
 
-Views over table files read the files that exist when a query runs. Open events, the account and the numbers of
-epochs show the lake as it was at connecting; connect again for newer ones. Workers may write meanwhile. When a
-compaction replaces files that a query reads, the query fails and never returns a wrong result: run it again, on a new
-connection, as `reading` does.
+A connection reads the files that the manifests named when it was made; connect again for newer data. Workers may write
+meanwhile. When a compaction replaces files that a query reads, the query fails and never returns a wrong result: run it
+again on a new connection, as `reading` does.
 """
 # ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quoted` or `literal` escaped
 
 import glob
 import os
+import re
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from string import Template
 from typing import Final, TypeVar
+from uuid import uuid4
 
 import duckdb
 import pyarrow as pa
-import pyarrow.dataset as ds
 import pyarrow.parquet as pq
-from pyarrow.fs import FSSpecHandler, LocalFileSystem, PyFileSystem, SubTreeFileSystem
 
 from contracts.changes import epochs, undecided
-from contracts.columns import EVENT, utf8
 from contracts.dead_letters import REASONS
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import Metric
+from contracts.times import to_datetime
 from sinks.committing.commit import MARKER
-from sinks.committing.contract_store import stored_contracts
-from sinks.committing.lineage import Lineage, newest_manifests, read_lake
-from sinks.committing.manifest import Manifest
+from sinks.committing.lineage import read_lake
 from sinks.formats import version_1
-from sinks.formats.tables import TABLES
+from sinks.formats.tables import TABLES, day_of
 from sinks.query.flag_views import flag_views
+from sinks.query.open_events import segments_dataset
+from sinks.query.snapshot import Snapshot, missing_error, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.query.unit_views import names_alone, open_units_query
 from sinks.query.view_tables import contract_tables, manifest_tables, range_table
@@ -47,6 +46,8 @@ TRIES: Final = 6
 
 PAUSE_S: Final = 0.5
 """Between two tries; files of a day are replaced within a second."""
+
+_LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+)/[\w.-]+\.parquet")
 
 _T = TypeVar("_T")
 
@@ -66,10 +67,24 @@ _VIEWS: Final = Template((Path(__file__).parent / "query" / "views.sql").read_te
 )
 
 
-def connect(lake: str | Path, checkpoints: Mapping[int, int] | None = None) -> duckdb.DuckDBPyConnection:
+def connect(
+    lake: str | Path,
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
+) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
 
     `checkpoints` leaves out all facts that were published after these, given by partition.
+
+    With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
+    have the records without a flag, from a day before its first metric window to a day after its last; give
+    `longest_window` (µs) for a longer window than the lake's contracts have. There is no `account` then, see
+    `unaccounted`. `UnknownFlag` if the lake does not know the flag.
+
+    Without `flag_views` there are no `metrics_…` and `units_…`, which take most of the time to connect.
 
     Nothing in it writes to the lake. `LakeError` if there is no lake at the path, `DamagedFile` if a file is not what
     was written, `StorageUnavailable` if the lake cannot be read.
@@ -77,14 +92,33 @@ def connect(lake: str | Path, checkpoints: Mapping[int, int] | None = None) -> d
     place = location_of(lake)
     storage = open_storage(place)
     read_lake(storage)
-    return again(lambda: _connected(place, storage, checkpoints))  # creating a view opens a file
+
+    def attempt() -> duckdb.DuckDBPyConnection:
+        snapshot = take_snapshot(storage, flag, longest_window)
+        if flag is not None and snapshot.missing:  # otherwise only the queries fail that need such a file
+            raise missing_error(storage, snapshot.missing)
+        connection = _open_database(place, snapshot)
+        with _closed_on_error(connection, place):
+            _create_views(connection, place, storage, snapshot, checkpoints, with_flag_views=flag_views)
+        return connection
+
+    return again(attempt)
+
+
+def unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
+    """Return how many records of all flags have no fate, by the manifests alone; the view `account` reads every row."""
+    return int(connection.sql("SELECT getvariable('unaccounted')").fetchall()[0][0])
 
 
 @contextmanager
-def reading(
+def reading(  # noqa: PLR0913 - those of `connect`
     lake: str | Path,
     read: Callable[[duckdb.DuckDBPyConnection], _T],
     checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
 ) -> Iterator[_T]:
     """Yield the result of `read` on a connection to the lake, which is closed after the block.
 
@@ -92,7 +126,7 @@ def reading(
     """
 
     def once() -> tuple[duckdb.DuckDBPyConnection, _T]:
-        connection = connect(lake, checkpoints)
+        connection = connect(lake, checkpoints, flag=flag, flag_views=flag_views, longest_window=longest_window)
         with _closed_on_error(connection, lake):
             return connection, read(connection)
 
@@ -118,6 +152,8 @@ def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
         kind, _, text = str(error).partition("\nLINE ")[0].strip().splitlines()[-1].partition(": ")
         if kind.endswith(StorageUnavailable.__name__):
             return StorageUnavailable(text)
+    if ("No such file" in text or "No files found" in text) and (name := _LAKE_FILE.search(text)):
+        return missing_error(open_storage(place), [name[0]])
     if "No such file" in text or MARKER in text:
         return FilesReplaced(f"{text}; table files were merged while the query ran, run it again")
     if isinstance(error, duckdb.InvalidInputException) and f"{place}/" in text:
@@ -127,15 +163,14 @@ def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     return EvidenceError(text)
 
 
-def _connected(place: str, storage: Storage, checkpoints: Mapping[int, int] | None) -> duckdb.DuckDBPyConnection:
-    scratch = Path(tempfile.gettempdir()) / f"evidence-duckdb-{os.getpid()}"
+def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
+    scratch = Path(tempfile.gettempdir()) / f"evidence-duckdb-{os.getpid()}-{uuid4().hex[:8]}"  # one per database
     connection = duckdb.connect(config={"temp_directory": str(scratch), "autoinstall_known_extensions": False})
-    with _closed_on_error(connection, place):
-        if is_bucket(place):
-            from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+    connection.execute("SET TimeZone = 'UTC'")
+    if is_bucket(place):
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
-            connection.register_filesystem(BucketFiles(place))
-        _create_views(connection, place, storage, checkpoints)
+        connection.register_filesystem(BucketFiles(place, snapshot.files))
     return connection
 
 
@@ -152,47 +187,64 @@ def _closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) ->
         raise
 
 
-def _create_views(
-    connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, checkpoints: Mapping[int, int] | None
+def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
+    connection: duckdb.DuckDBPyConnection,
+    place: str,
+    storage: Storage,
+    snapshot: Snapshot,
+    checkpoints: Mapping[int, int] | None,
+    *,
+    with_flag_views: bool,
 ) -> None:
-    manifests = newest_manifests(storage)
-    existing = frozenset(storage.list("tables", "segments"))
-    contracts = stored_contracts(storage, manifests)
-    connection.execute("SET TimeZone = 'UTC'")
+    queries = {table: _table_query(place, table, snapshot) for table in TABLES}
+    queries["facts"] = f"SELECT * FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    views = {table: table for table in TABLES} | {"facts": "source.facts"}
+
     connection.execute("CREATE SCHEMA source")
-    _create_segments(connection, place, storage, manifests, existing)
-    over_files = {"source.facts" if table == "facts" else table: _table(place, table, existing) for table in TABLES}
-    columns, every_fact = over_files["source.facts"]
-    facts = f"SELECT * FROM ({every_fact}) WHERE {_published_by(checkpoints)}"
-    over_files["source.facts"] = columns, facts
+    _create_segments(connection, place, storage, snapshot)
     # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
     # takes 20 s. So these views read no files until all others exist.
-    for view, (columns, _) in over_files.items():
-        connection.execute(f"CREATE VIEW {view} AS {no_rows(columns)}")
-    offsets = [first for each in manifests for file in each.segments for first, _ in file.offsets.values()]
-    # No event below it is open, so that a look for decided ones need not read older files.
-    connection.execute(f"SET VARIABLE first_live_offset = {min(offsets, default=0)}::BIGINT")
+    for table, view in views.items():
+        connection.execute(f"CREATE VIEW {view} AS {_no_rows_of(table)}")
     connection.execute(_VIEWS)
+    _fill_tables(connection, storage, snapshot, queries["facts"])
+
+    metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
+    add_tables(connection, place, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
+    if with_flag_views:
+        _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
+
+    for table, view in views.items():
+        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+
+
+def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot, facts: str) -> None:
+    """Insert what manifests and contracts say. `facts` is the query that reads the facts."""
+    contracts = snapshot.contracts
     numbers = epochs(contracts, _first_used(connection, facts, undecided(contracts)))
-    tables = manifest_tables(storage, manifests, existing) | contract_tables(contracts, numbers)
-    for name, rows in tables.items():
-        schema = connection.table(name).to_arrow_table().schema
-        connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
-    if manifests:
-        connection.from_arrow(range_table(storage, manifests, "undelivered")).insert_into("source.undelivered")
-        connection.from_arrow(range_table(storage, manifests, "removed")).insert_into("source.removed")
-    metrics = [each for contract in contracts for each in contract.all_metrics if isinstance(each, Metric)]
-    add_tables(connection, place, (each for each in metrics if each.table))
+    for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
+        if rows:
+            schema = connection.table(name).to_arrow_table().schema
+            connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
+
+    connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
+    if snapshot.flag is not None:  # the records of other flags would seem lost
+        connection.execute("DROP VIEW account; DROP VIEW account_offsets")
+    elif snapshot.manifests:
+        connection.from_arrow(range_table(storage, snapshot.manifests, "undelivered")).insert_into("source.undelivered")
+        connection.from_arrow(range_table(storage, snapshot.manifests, "removed")).insert_into("source.removed")
+
+
+def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot, unit_events: str | None) -> None:
+    """Create the views of each flag. `unit_events` is the query that reads that table; None leaves its rows out."""
+    manifests = snapshot.manifests
     by_unit: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
-    if checkpoints is None and any(name.startswith("tables/unit_events/") for name in existing):
+    if unit_events and any(file.table == "unit_events" for file in snapshot.files):
         # Which events these are is worth a look only if some facts have lost theirs.
         has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
-        _, unit_events = over_files["unit_events"]
         by_unit = {*connection.sql(names_alone(f"({unit_events})")).fetchall()} if has_lost else None
-    for statement in flag_views(contracts, by_unit):
+    for statement in flag_views(snapshot.contracts, by_unit):
         connection.execute(statement)
-    for view, (_, query) in over_files.items():
-        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {query}")
 
 
 def _published_by(checkpoints: Mapping[int, int] | None) -> str:
@@ -203,56 +255,46 @@ def _published_by(checkpoints: Mapping[int, int] | None) -> str:
     return f"checkpoint <= CASE partition{newest} ELSE -1 END" if newest else "false"
 
 
-def _table(place: str, table: str, existing: Collection[str]) -> tuple[list[pa.Field], str]:
-    """Return the columns of a table, and the query that reads all its files."""
+def _no_rows_of(table: str) -> str:
+    return no_rows([*TABLES[table], pa.field("dt", pa.date32())])
+
+
+def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
+    """Return the query that reads the snapshot's rows of a table."""
+    missing = set(snapshot.missing)
+    files = [file for file in snapshot.files if file.table == table]
+    files.sort(key=lambda file: (file.name in missing, file.name))  # creating a view opens its first file
+    if not files:
+        return _no_rows_of(table)
+
+    root = glob.escape(place)
+    paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
+    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
+    if staged := {f"{place}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
+        cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
+        day = f"CASE filename {cases} ELSE {day} END"
+
     schema = TABLES[table]
-    columns = [*schema, pa.field("dt", pa.date32())]
-    if not any(name.startswith(f"tables/{table}/") for name in existing):
-        return columns, no_rows(columns)
-    files = literal(f"{glob.escape(place)}/tables/{table}/dt=*/*.parquet")
-    rows = selected(schema, version_1.MISSING.get(table, {}))
-    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)::DATE"  # DuckDB opens no files of other days
-    return columns, f"SELECT {rows}, {day} AS dt FROM {parquet_rows(files, schema)}"
+    columns = selected(schema, version_1.MISSING.get(table, {}))
+    query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
+    if snapshot.flag is None or "flag_key" not in schema.names:
+        return query
+    without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""
+    return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def _create_segments(
-    connection: duckdb.DuckDBPyConnection,
-    place: str,
-    storage: Storage,
-    manifests: Sequence[Manifest],
-    existing: Collection[str],
-) -> None:
+def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot) -> None:
     """Create the view `source.segments` over the files of open events, which are read when it is queried."""
-    segments = [(manifest, file) for manifest in manifests for file in manifest.segments]
-    for manifest, file in segments:
-        if file.name not in existing:  # retired segments stay for ten minutes, unless a unit is forgotten
-            if Lineage(storage, manifest.partition).seqs()[-1] > manifest.seq:
-                raise FilesReplaced(f"{file.name} was replaced; run it again")
-            raise DamagedFile(f"{file.name} is missing, manifest {manifest.seq} names it; {WAY_OUT}")
-    if is_bucket(place):
-        from sinks.storage.bucket_files import FetchedFiles  # noqa: PLC0415 - an extra
-
-        files = PyFileSystem(FSSpecHandler(FetchedFiles(storage, (file for _, file in segments))))
-    else:
-        files = SubTreeFileSystem(place, LocalFileSystem())
-    arrow, parquet = ds.IpcFileFormat(), ds.ParquetFileFormat()
-    fragments = [
-        (parquet if version_1.wrote(file.name) else arrow).make_fragment(
-            file.name, files, ds.field("partition") == manifest.partition
-        )
-        for manifest, file in segments
-    ]
-    # As texts, since DuckDB would read the dictionary of the first file for all others.
-    schema = pa.schema([pa.field("partition", pa.int32()), *map(_listed, utf8(EVENT))])
+    rows = connection.from_arrow(segments_dataset(place, storage, snapshot))
+    if snapshot.flag is not None:
+        rows = rows.filter(f"flag_key = {literal(snapshot.flag)}")
     connection.execute("USE source")
-    connection.from_arrow(ds.FileSystemDataset(fragments, schema, arrow, files)).create_view("segments")
+    rows.create_view("segments")
     connection.execute("USE memory.main")
 
-
-def _listed(field: pa.Field) -> pa.Field:
-    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs an entry."""
-    kind = field.type
-    return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
+    # No event below it is open, so that a look for decided ones need not read older files.
+    offsets = [first for _, segment in snapshot.segments for first, _ in segment.offsets.values()]
+    connection.execute(f"SET VARIABLE first_live_offset = {min(offsets, default=2**62)}::BIGINT")
 
 
 def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:

@@ -36,8 +36,8 @@ _RANGES: Final = pa.schema([("topic", pa.string()), ("first_offset", pa.int64())
 
 SCHEMAS: Final[dict[Holds, pa.Schema]] = {
     "files": pa.schema(
-        [("table", pa.string()), ("name", pa.string())]
-        + [(name, pa.int64()) for name in ("rows", "size", "crc32", "columns")]
+        [("table", pa.string()), ("name", pa.string()), ("flag_tags", pa.string())]
+        + [(name, pa.int64()) for name in ("rows", "size", "crc32", "columns", "min_event_time", "max_event_time")]
     ),
     "closes": pa.schema(
         [(name, pa.int64()) for name in ("seq", "closed_through", "allowed_lateness", "allowed_earliness")]
@@ -65,6 +65,12 @@ def table_files(storage: Storage, manifest: Manifest) -> Iterator[FileRef]:
     for file in chain(_archived(storage, manifest, "files", FileRef), manifest.files):
         columns = file.columns or manifest.columns.get(file.table, 0)
         yield file.model_copy(update={"columns": columns})
+
+
+def file_list(storage: Storage, manifest: Manifest) -> pa.Table:
+    """Return the same files as rows of `SCHEMAS["files"]`, from which readers select without an object for each."""
+    older = [_read(storage, archive) for archive in manifest.archives if archive.holds == "files"]
+    return pa.concat_tables([*older, pa.Table.from_pylist([*map(vars, manifest.files)], SCHEMAS["files"])])
 
 
 def closes(storage: Storage, manifest: Manifest) -> Iterator[Close]:

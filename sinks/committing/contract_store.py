@@ -10,10 +10,13 @@ import msgspec
 from contracts.errors import ContractError, DamagedFile, LakeError
 from contracts.flags import Contract, load_contract
 from sinks.committing.manifest import Manifest
+from sinks.formats.file_index import flag_tag
 from sinks.storage import WAY_OUT, Storage, parallel
 
 _TEXTS: Final = "contracts"
 _RELEASES: Final = "releases"
+_INDEX: Final = "release-index"
+"""Has an empty file `<number>-<flag tag>-<version>` for each release, so that one listing replaces reading them all."""
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -34,6 +37,7 @@ class ContractStore:
         self._storage = storage
         self._contracts: dict[str, Contract] = {}
         self._releases: dict[str, Release] = {}  # by file name
+        self._indexed: set[str] = set()
 
     def keep(self, contract: Contract) -> None:
         """Store the text of a contract; durable on return."""
@@ -55,31 +59,45 @@ class ContractStore:
         """Return all releases, oldest first."""
         for name in self._storage.list(_RELEASES):
             if name not in self._releases:
-                try:
-                    # Fields that later versions add are ignored.
-                    self._releases[name] = msgspec.json.decode(self._storage.read(name), type=Release)
-                except ValueError as error:  # msgspec's errors, and that of texts that are not UTF-8
-                    raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}") from error
+                self._releases[name] = _read_release(self._storage, name)
         return [release for _, release in sorted(self._releases.items())]
+
+    def index_releases(self) -> None:
+        """Add the releases that were read to the index, unless they are in it."""
+        entries = {_index_entry(name, release) for name, release in self._releases.items()}
+        if entries - self._indexed:
+            for entry in entries.difference(self._storage.list(_INDEX)):
+                self._storage.create_once(entry, b"")
+            self._indexed = entries
 
     def release(self, release: Release, number: int) -> None:
         """Add a release, unless another worker has added one with this number (from 0, without gaps)."""
         self._storage.create_once(f"{_RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
 
-def stored_contracts(storage: Storage, manifests: Iterable[Manifest]) -> list[Contract]:
-    """Return all contracts, the newest version of each flag last: the latest release, or else the last one used.
+def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str | None = None) -> list[Contract]:
+    """Return the contracts of a flag, or of all; the newest version of each flag is last.
 
-    Raises what `stored_contract` raises.
+    The newest is the latest release, or else the last one used. Raises what `stored_contract` raises.
     """
-    names = storage.list(_TEXTS)
-    contracts = map(stored_contract, names, parallel(storage.read, names))
-    released = {release.version: number for number, release in enumerate(ContractStore(storage).releases())}
+    tags: dict[str, str] = {}  # all three by version
+    released: dict[str, int] = {}
     used: dict[str, int] = {}
+    for number, entry in enumerate(_release_index(storage)):
+        _, tag, version = PurePosixPath(entry).name.split("-", 2)
+        tags[version] = tag
+        released[version] = number
     for manifest in manifests:
         for version, use in manifest.contracts.items():
-            used[version] = max(used.get(version, 0), *(last for _, last in use.offsets.values()))
-    return sorted(contracts, key=lambda each: (released.get(each.version, -1), used.get(each.version, -1)))
+            tags[version] = flag_tag(use.flag_key)
+            used[version] = max([used.get(version, 0), *(last for _, last in use.offsets.values())])
+
+    names = storage.list(_TEXTS)
+    if flag is not None:
+        names = [name for name in names if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}]
+    contracts = map(stored_contract, names, parallel(storage.read, names))
+    wanted = [contract for contract in contracts if flag in {None, contract.flag_key}]
+    return sorted(wanted, key=lambda each: (released.get(each.version, -1), used.get(each.version, -1)))
 
 
 def stored_contract(name: str, text: bytes) -> Contract:
@@ -97,3 +115,23 @@ def stored_contract(name: str, text: bytes) -> Contract:
 
 def _text_name(version: str) -> str:
     return f"{_TEXTS}/{version}.yaml"
+
+
+def _read_release(storage: Storage, name: str) -> Release:
+    try:
+        return msgspec.json.decode(storage.read(name), type=Release)  # ignores fields that later versions add
+    except ValueError as error:  # msgspec's errors, and that of texts that are not UTF-8
+        raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}") from error
+
+
+def _release_index(storage: Storage) -> list[str]:
+    """Return the index entry of each release, oldest first. Reads the releases that no worker has indexed."""
+    indexed = {PurePosixPath(entry).name.partition("-")[0]: entry for entry in storage.list(_INDEX)}
+    return [
+        indexed.get(PurePosixPath(name).stem) or _index_entry(name, _read_release(storage, name))
+        for name in storage.list(_RELEASES)
+    ]
+
+
+def _index_entry(name: str, release: Release) -> str:
+    return f"{_INDEX}/{PurePosixPath(name).stem}-{flag_tag(release.flag_key)}-{release.version}"

@@ -89,6 +89,11 @@ class FileRef(StoredFile):
     """The name of the file until it is published as `name`; None in later manifests."""
     columns: NonNegativeInt = 0
     """How many columns it has; 0 if that is in the manifest's `columns`."""
+    flag_tags: str | None = None
+    """The flags that it has rows of; see `sinks.formats.file_index`. None for files from before format 3."""
+    min_event_time: int | None = None
+    """Recorded for `unit_events` only, whose directory tells when its rows arrived."""
+    max_event_time: int | None = None
 
 
 class ArchiveRef(StoredFile):

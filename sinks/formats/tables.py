@@ -16,6 +16,7 @@ from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.durations import DAY
 from contracts.flags import DIMENSIONS
 from sinks.committing.manifest import FileRef
+from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import Stamp, write_parquet
 from sinks.storage import Storage, StoredFile
 
@@ -144,15 +145,16 @@ def stage_table(storage: Storage, table: str, rows: pa.Table, stamp: Stamp, part
         place = f"{table}/dt={day.isoformat()}/{stamp.file}{f'.{part}' if part else ''}.parquet"
         staged = f"{stamp.staging}.{table}.{day.isoformat()}.{part}.parquet"
         written = write_parquet(storage, staged, of_day, TABLES[table], stamp)
-        files.append(staged_file(table, f"tables/{place}", written))
+        index = FileIndex()
+        index.add(of_day)
+        files.append(staged_file(table, f"tables/{place}", written, index))
     return tuple(files)
 
 
-def staged_file(table: str, name: str, written: StoredFile) -> FileRef:
+def staged_file(table: str, name: str, written: StoredFile, index: FileIndex) -> FileRef:
     """Return a new table file that will be published under this name."""
-    return FileRef(
-        **dict(written) | {"table": table, "name": name, "staged": written.name, "columns": len(TABLES[table])}
-    )
+    fields = {"table": table, "name": name, "staged": written.name, "columns": len(TABLES[table])}
+    return FileRef(**dict(written) | fields | index.fields())
 
 
 def day_of(file: FileRef) -> int:

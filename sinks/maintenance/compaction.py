@@ -30,6 +30,7 @@ from contracts.durations import DAY
 from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import version_1
+from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of
 from sinks.formats.tables import ORDERS, TABLES, day_of, staged_file
 from sinks.maintenance.rewriting import NewFiles, Rewriter
@@ -173,6 +174,7 @@ def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> 
     directory = first.name.rpartition("/")[0]
     staged = f"{stamp.staging}.{first.table}.{directory.rpartition('=')[2]}.parquet"
     rows, expected = 0, sum(file.rows for file in files)
+    index = FileIndex()
     with (
         _resource_errors(memory_limit),
         storage.write(staged) as sink,
@@ -180,10 +182,11 @@ def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> 
     ):
         for some in _sorted_rows(first.table, sources, memory_limit):
             writer.write_table(some, row_group_size=ROW_GROUP_ROWS)
+            index.add(some)
             rows += len(some)
     if rows != expected:
         raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {WAY_OUT}")
-    return staged_file(first.table, f"{directory}/{own.file}.parquet", sink.file(staged, rows))
+    return staged_file(first.table, f"{directory}/{own.file}.parquet", sink.file(staged, rows), index)
 
 
 def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Iterator[pa.Table]:

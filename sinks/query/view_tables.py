@@ -11,6 +11,7 @@ import pyarrow as pa
 from contracts.flags import DIMENSIONS, UNUSED_STATES, Contract
 from sinks.committing.archives import Ranges, ranges, removals
 from sinks.committing.manifest import Manifest
+from sinks.query.snapshot import Snapshot
 from sinks.storage import Storage, parallel
 
 Rows = list[dict[str, Any]]
@@ -20,15 +21,17 @@ _BEGINNING: Final = -(2**62)  # µs; before and after all event times
 _END: Final = 2**62
 
 
-def manifest_tables(storage: Storage, manifests: Sequence[Manifest], files: frozenset[str]) -> dict[str, Rows]:
-    """Return the rows about partitions; `files` are the table files that exist."""
+def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
+    """Return the rows about partitions."""
+    manifests = snapshot.manifests
+    unpublished = {file.name for file in snapshot.files if file.staged}
     return {
         "manifests": [
             dict(each)
             | {
                 "segments": len(each.segments),
                 "segment_rows": sum(file.rows for file in each.segments),
-                "unpublished": sum(file.name not in files for file in each.unpublished()),
+                "unpublished": sum(file.name in unpublished for file in each.unpublished()),
             }
             for each in manifests
         ],

@@ -46,7 +46,7 @@ CREATE TABLE source.states (
     contract_version VARCHAR, state VARCHAR, since TIMESTAMPTZ, until TIMESTAMPTZ, is_wrong BOOLEAN
 );
 
--- A row is a fact with the epoch of its contract. The epoch is NULL for a contract that came after connecting.
+-- A row is a fact with the epoch of its contract.
 CREATE VIEW facts AS
 SELECT kept.*, contracts.epoch
 FROM source.facts AS kept

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -25,12 +25,21 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
     cachable = False  # by fsspec, among all that have equal arguments
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, known: Iterable[StoredFile] = ()) -> None:
+        """Treat the `known` files as listed."""
         super().__init__()
         self.protocol = url.partition(":")[0]
         self._url = url.rstrip("/")
         self.store = client_of(self._url)
         self._listed: dict[str, ObjectMeta] = {}
+        for file in known:
+            self._listed[f"{self._url}/{file.name}"] = {
+                "path": file.name,
+                "size": file.size,
+                "last_modified": datetime.fromtimestamp(0, UTC),
+                "e_tag": None,
+                "version": None,
+            }
 
     def glob(self, path: str, **_: object) -> list[str]:
         """Return the URLs that match the pattern, in which only `**` matches a `/`; what is before a `*` is listed."""

@@ -22,6 +22,7 @@ from readout import words
 from readout.result import FullReadout
 from readout.terminal import rendered
 from signals.store import SignalStore
+from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import open_storage
 from tests.commands import run
 from tests.conftest import missing
@@ -49,9 +50,13 @@ def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tm
     assert_fields_kept("readout", [before])
     later = written(tmp_path / "later", experiment(2_000, control=0.9, candidate=0.1, seed=2))
     for file in (later / "tables" / "facts").rglob("*.parquet"):  # of a partition that had no facts before
-        target = grown / "tables" / "facts" / file.parent.name / f"later-{file.name}"
+        target = grown / "tables" / "facts" / file.parent.name / f"{file.name}.later.parquet"
         target.parent.mkdir(exist_ok=True)
         _as_partition(file, target, 7)
+    (manifest,) = newest_manifests(open_storage(str(later)))
+    facts = [file for file in manifest.published() if file.table == "facts"]
+    files = tuple(file.model_copy(update={"name": f"{file.name}.later.parquet"}) for file in facts)
+    Lineage(open_storage(str(grown)), 7).commit(manifest.model_copy(update={"partition": 7, "files": files}))
     assert json.loads(readout(grown, "--json"))["metrics"] != before["metrics"]
     assert json.loads(readout(grown, "--json", "--from", str(state))) == before
     state.write_text(json.dumps(_state_of_format_1(before)))

@@ -34,6 +34,7 @@ class _Lake:
         self.root = root
         self.storage = LocalStorage(root)
         open_lake(self.storage, lambda: "lake")
+        self._unlisted: dict[int, list[FileRef]] = {}
 
     def stage(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> tuple[FileRef, ...]:
         return stage_table(self.storage, name, table(name, *rows), stamp(seq, partition=partition))
@@ -41,6 +42,15 @@ class _Lake:
     def publish(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> None:
         for file in self.stage(name, *rows, seq=seq, partition=partition):
             self.storage.copy({file.name: str(file.staged)})
+            self._unlisted.setdefault(partition, []).append(file.model_copy(update={"staged": None}))
+
+    def list_files(self) -> None:
+        """Commit manifests that name the files that were published."""
+        while self._unlisted:
+            partition, files = self._unlisted.popitem()
+            lineage = Lineage(self.storage, partition)
+            newest = lineage.newest() or manifest(0, partition=partition)
+            lineage.commit(newest.successor("a", NOON, (), files=(*newest.files, *files)))
 
     def commit(self, seq: int = 1, **fields: Any) -> None:
         made = manifest(seq, **fields)
@@ -53,6 +63,7 @@ class _Lake:
 
     @contextmanager
     def open(self) -> Iterator[duckdb.DuckDBPyConnection]:
+        self.list_files()
         connection = connect(self.root)
         try:
             yield connection
@@ -129,6 +140,7 @@ def test_a_lake_may_have_any_path(tmp_path: Path, name: str) -> None:
 
 def test_a_relative_path_survives_a_change_of_directory(lake: _Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     lake.publish("facts", {})
+    lake.list_files()
     monkeypatch.chdir(lake.root.parent)
     connection = connect("lake")
     monkeypatch.chdir("/")
@@ -349,12 +361,13 @@ def test_epochs_are_numbered_by_their_first_fact_and_flag_by_flag(lake: _Lake) -
     assert set(found) == {(late, 2), (early, 1), (other, 1)}
 
 
-def test_a_fact_of_a_contract_added_after_connecting_has_no_epoch(lake: _Lake) -> None:
+def test_a_connection_shows_the_facts_from_when_it_was_made(lake: _Lake) -> None:
     version = keep(lake, route_file("m"))
     lake.publish("facts", {"contract_version": version})
     with lake.open() as connection:
         lake.publish("facts", {"contract_version": "0123456789abcdef"}, seq=2)
-        assert connection.execute("SELECT epoch FROM facts ORDER BY 1").fetchall() == [(1,), (None,)]
+        lake.list_files()
+        assert connection.execute("SELECT epoch FROM facts ORDER BY 1").fetchall() == [(1,)]
 
 
 @pytest.mark.parametrize(
@@ -501,6 +514,7 @@ def test_committed_files_that_are_not_in_place_are_counted(lake: _Lake) -> None:
     (file,) = lake.stage("facts", {})
     lake.commit(files=(file,))
     assert lake.ask("SELECT unpublished FROM manifests") == [(1,)]
+    assert lake.ask("SELECT dt::VARCHAR FROM facts") == [("2026-06-07",)]
     lake.storage.copy({file.name: str(file.staged)})
     assert lake.ask("SELECT unpublished FROM manifests") == [(0,)]
 
@@ -527,6 +541,7 @@ def test_a_file_in_place_of_a_lake_is_an_error(tmp_path: Path) -> None:
 
 def test_reading_writes_nothing_into_the_lake(lake: _Lake) -> None:
     a_lake_in_use(lake)
+    lake.list_files()
     before = {place: place.stat().st_mtime_ns for place in lake.root.rglob("*")}
     lake.ask("SELECT * FROM account")
     assert {place: place.stat().st_mtime_ns for place in lake.root.rglob("*")} == before

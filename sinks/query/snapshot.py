@@ -1,0 +1,163 @@
+"""Selects the contracts and files that a query reads: those that the newest manifests name, of all flags or of one."""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.durations import DAY
+from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
+from contracts.flags import Contract, Metric
+from sinks.committing.archives import SCHEMAS, file_list
+from sinks.committing.contract_store import stored_contracts
+from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import FileRef, Manifest, SegmentRef
+from sinks.formats.file_index import ANY_FLAG, NO_FLAG, flag_tag
+from sinks.formats.tables import day_of
+from sinks.storage import WAY_OUT, Storage, parallel
+
+_MARGIN: Final = DAY
+"""Records without a flag are read for this long before and after the flag's metric windows."""
+
+_FATES_WITH_ROWS: Final = ("joined", "unjoined.", "refused.", "by_unit")
+
+_MOST_LISTINGS: Final = 200
+"""With more directories than this, one listing of all tables takes fewer requests."""
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """The lake, or one flag's part of it, as the newest manifests describe it."""
+
+    flag: str | None
+    manifests: Sequence[Manifest]
+    contracts: Sequence[Contract]
+    """The newest version of each flag is last."""
+    files: Sequence[FileRef]
+    """Table files. Only those that are committed but not published yet have `staged`, and are read from there."""
+    segments: Sequence[tuple[Manifest, SegmentRef]]
+    missing: Sequence[str]
+    """The table files among them that do not exist."""
+    unaccounted: int
+    """The number of records, of all flags, by which the manifests' totals differ from the rows of their files."""
+
+
+def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0) -> Snapshot:
+    """Return the current snapshot of a flag, or of all flags. Opens no table file and no segment.
+
+    `longest_window` (µs) is that of metrics which the lake's contracts do not have. Raises UnknownFlag, DamagedFile
+    if a segment is missing, or FilesReplaced.
+    """
+    manifests = newest_manifests(storage)
+    contracts = stored_contracts(storage, manifests, flag)
+    listed = _list_files(storage, manifests)
+    segments = [(manifest, segment) for manifest in manifests for segment in manifest.segments]
+
+    if flag is None:
+        files = _as_files(listed)
+    elif contracts:
+        segments = [(manifest, segment) for manifest, segment in segments if flag in segment.flags]
+        window = max(longest_window, *map(longest_window_of, contracts))
+        files = _select_files(listed, flag, [segment for _, segment in segments], window)
+    else:
+        known = sorted({contract.flag_key for contract in stored_contracts(storage, manifests)})
+        raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")
+
+    existing = _list_existing(storage, files)
+    if lost := [segment.name for _, segment in segments if segment.name not in existing]:
+        raise missing_error(storage, lost)
+
+    files, missing = _locate(storage, files, manifests, existing)
+    return Snapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
+
+
+def longest_window_of(contract: Contract) -> int:
+    """Return the longest metric window of a flag file in µs, including metrics that facts do not carry."""
+    windows = [metric.window_us for metric in contract.all_metrics if isinstance(metric, Metric)]
+    return max([contract.window_us, *windows])
+
+
+def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
+    """Return the error for files that were not found: damage if the newest manifests still name one of them."""
+    for manifest in newest_manifests(storage):
+        named = {*manifest.live(), *file_list(storage, manifest)["name"].to_pylist()}
+        for name in names:
+            if name in named and not storage.exists(name):
+                others = f" ({len(names) - 1:,} more missing: evidence status)" if len(names) > 1 else ""
+                return DamagedFile(f"{name} is missing, manifest {manifest.seq} names it{others}; {WAY_OUT}")
+    return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
+
+
+def _list_files(storage: Storage, manifests: Sequence[Manifest]) -> pa.Table:
+    lists = parallel(partial(file_list, storage), manifests)
+    return pa.concat_tables([SCHEMAS["files"].empty_table(), *lists])
+
+
+def _as_files(listed: pa.Table) -> list[FileRef]:
+    return [FileRef(**row) for row in listed.drop_columns("columns").to_pylist()]
+
+
+def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], window: int) -> list[FileRef]:
+    """Return the files with rows of a flag, and those with records that name no flag from the time that it ran."""
+    tags = pc.coalesce(pc.field("flag_tags"), ANY_FLAG)  # older lakes have no tags
+    may_have_flag = pc.match_substring(tags, flag_tag(flag)) | (tags == ANY_FLAG)
+    is_own = may_have_flag & (pc.field("table") != "unit_events")
+    own = _as_files(listed.filter(is_own))
+
+    times = [day_of(file) + offset for file in own for offset in (0, DAY)]
+    for segment in segments:
+        times += [segment.min_event_time, segment.flags[flag]]
+    if not times:
+        return own
+    since = min(times) - _MARGIN
+    until = max(times) + window + _MARGIN
+
+    without_flag = _as_files(listed.filter(~is_own & (pc.match_substring(tags, NO_FLAG) | (tags == ANY_FLAG))))
+    return own + [file for file in without_flag if _may_overlap(file, since, until)]
+
+
+def _may_overlap(file: FileRef, since: int, until: int) -> bool:
+    if file.min_event_time is not None and file.max_event_time is not None:
+        return file.max_event_time >= since and file.min_event_time <= until
+    arrived = day_of(file)
+    may_be_backfill = file.table == "unit_events"
+    return arrived + DAY >= since and (may_be_backfill or arrived <= until)
+
+
+def _list_existing(storage: Storage, files: Iterable[FileRef]) -> frozenset[str]:
+    directories = {file.name.rpartition("/")[0] for file in files}
+    if len(directories) > _MOST_LISTINGS:
+        directories = {"tables"}
+    return frozenset(storage.list("segments", *directories))
+
+
+def _locate(
+    storage: Storage, files: Iterable[FileRef], manifests: Iterable[Manifest], existing: Collection[str]
+) -> tuple[list[FileRef], list[str]]:
+    """Return the files, with `staged` where they are not published yet, and the names of those that are missing."""
+    staged = {file.name: str(file.staged) for manifest in manifests for file in manifest.unpublished()}
+    located = []
+    missing = []
+    for file in files:
+        if file.name in existing:
+            located.append(file)
+        elif file.name in staged and storage.exists(staged[file.name]):
+            located.append(file.model_copy(update={"staged": staged[file.name]}))
+        else:
+            located.append(file)
+            missing.append(file.name)
+    return located, missing
+
+
+def _count_unaccounted(manifests: Iterable[Manifest], listed: pa.Table) -> int:
+    stored = pc.sum(listed.filter(pc.field("table") != "facts")["rows"]).as_py() or 0
+    decided = 0
+    misplaced = 0
+    for manifest in manifests:
+        decided += sum(count for fate, count in manifest.totals.items() if fate.startswith(_FATES_WITH_ROWS))
+        capacity = sum(segment.rows for segment in manifest.segments)
+        misplaced += max(manifest.open_events - capacity, -manifest.open_events, 0)
+    return abs(decided - stored) + misplaced
