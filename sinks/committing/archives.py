@@ -18,7 +18,7 @@ from sinks.committing.manifest import ArchiveRef, Close, FileRef, Manifest, Rang
 from sinks.formats.parquet import Stamp, read_parquet, write_parquet
 from sinks.storage import Storage
 
-Ranges = Literal["undelivered", "removed"]
+Ranges = Literal["undelivered", "removed", "lost", "mirrored"]
 Holds = Literal["files", "closes", "removals", Ranges]
 
 LISTED: Final[dict[Holds, int]] = {
@@ -61,7 +61,10 @@ def archived(storage: Storage, manifest: Manifest, stamp: Stamp) -> Manifest:
 
 
 def table_files(storage: Storage, manifest: Manifest) -> Iterator[FileRef]:
-    """Yield every table file of the partition, oldest first; DamagedFile if an archive was changed."""
+    """Yield every table file of the partition, oldest first; DamagedFile if an archive was changed.
+
+    A partition keeps its files from one generation to the next, so `newest_manifests` name all files of the lake.
+    """
     for file in chain(_archived(storage, manifest, "files", FileRef), manifest.files):
         columns = file.columns or manifest.columns.get(file.table, 0)
         yield file.model_copy(update={"columns": columns})

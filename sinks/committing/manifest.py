@@ -7,7 +7,7 @@ contains the SHA-256 of its canonical form, so a changed byte is noticed before 
 import hashlib
 import json
 from collections.abc import Iterable, Mapping
-from typing import Final, Literal, Self
+from typing import Final, Literal, NamedTuple, Self
 
 from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_validator
 
@@ -25,6 +25,14 @@ NO_TOPIC_ID: Final = "A" * 22
 """What brokers report for a topic without an ID, as those from before Kafka 2.8 are until an upgrade gives them one."""
 
 Range = tuple[NonNegativeInt, NonNegativeInt]
+
+
+class Log(NamedTuple):
+    """One partition of one topic in one generation. A log and an offset are the position of a record."""
+
+    generation: int
+    topic: str
+    partition: int
 
 
 class _Part(BaseModel):
@@ -46,6 +54,8 @@ class TopicState(_Part):
     """Offsets without a record: control records, aborted and compacted ones. Older ranges are archived."""
     removed: tuple[Range, ...] = ()
     """Offsets whose rows were deleted on purpose; see `sinks.maintenance.rewriting`. Older ranges are archived."""
+    backlog_end: NonNegativeInt = 0
+    """Records below this offset may have been placed under another partition count; see `pipeline.backlog`."""
 
     def is_topic(self, topic_id: str) -> bool:
         """Return whether the topic that has this ID on the cluster can be the one that was read."""
@@ -63,6 +73,38 @@ class TopicState(_Part):
         return self
 
 
+class LogSpan(_Part):
+    """The offsets of a log that the lake accounts for."""
+
+    generation: int
+    topic: str
+    partition: NonNegativeInt
+    kind: str
+    first_offset: NonNegativeInt
+    next_offset: NonNegativeInt
+
+    @property
+    def log(self) -> Log:
+        return Log(self.generation, self.topic, self.partition)
+
+
+class Gap(_Part):
+    """A recorded loss of records. What is unknown is None."""
+
+    generation: int
+    topic: str
+    partition: NonNegativeInt
+    kind: str
+    reason: Literal["expired", "topic_replaced", "lost_segment"]
+    first_offset: int | None = None
+    next_offset: int | None = None
+    records: int | None = None
+    since: int | None = None
+    """With `until`: an estimate of the event times that were lost."""
+    until: int | None = None
+    recorded_at: int
+
+
 class SegmentRef(StoredFile):
     """A segment: an immutable file of events that were open when it was written."""
 
@@ -71,7 +113,11 @@ class SegmentRef(StoredFile):
     flags: dict[str, int]
     """The latest event time of each flag key."""
     offsets: dict[str, Range]
-    """The lowest and the highest offset of each topic, both included."""
+    """The lowest and the highest offset of each topic, both included, of the events of this generation."""
+    has_carried: bool = False
+    """Whether it has events that were carried over from an earlier generation."""
+    awaits_close: bool = False
+    """Whether these were read after the last close of their generation, so that they may still turn out late."""
 
 
 class ResidueRef(StoredFile):
@@ -99,7 +145,7 @@ class FileRef(StoredFile):
 class ArchiveRef(StoredFile):
     """A file with older entries of a list; see `sinks.committing.archives`."""
 
-    holds: Literal["files", "undelivered", "closes", "removed", "removals"]
+    holds: Literal["files", "undelivered", "closes", "removed", "removals", "lost", "mirrored"]
 
 
 class Close(_Part):
@@ -165,6 +211,18 @@ class Horizon(_Part):
     """The same for facts."""
 
 
+class Inheritance(_Part):
+    """The state in which a partition began a later generation."""
+
+    seq: NonNegativeInt
+    """The number of its first manifest."""
+    offsets: int
+    """How many offsets of earlier generations it accounts for: in its totals, or as open events."""
+    closed_through: int | None
+    decided_through: dict[str, int]
+    """By flag key."""
+
+
 class Manifest(_Part):
     """The state of a partition after a checkpoint."""
 
@@ -178,7 +236,16 @@ class Manifest(_Part):
     writer: str
     committed_at: int
     topics: dict[str, TopicState]
-    """By kind of event."""
+    """By kind of event. Empty if the partition is not in use, as after a move to fewer partitions."""
+    generation: int = 1
+    """Counts the sets of topics that the lake has read; see `sinks.maintenance.generations`."""
+    sealed: bool = False
+    """Whether this is the last manifest of its generation."""
+    earlier_logs: tuple[LogSpan, ...] = ()
+    """What was read in earlier generations."""
+    inherited: Inheritance | None = None
+    """What this generation started with; None in the first."""
+    gaps: tuple[Gap, ...] = ()
     watermark: int | None = None
     closed_through: int | None = None
     strict_through: int = 0
@@ -203,6 +270,8 @@ class Manifest(_Part):
     """How many offsets have each fate since the first checkpoint."""
     deleted_names: tuple[tuple[str, str], ...] = ()
     """Kind and name of the events without a flag of which some were deleted because of their age."""
+    expired_before: int = 0
+    """Retention has deleted the records of days before this time."""
     removals: tuple[Removal, ...] = ()
     """Oldest first; older ones are archived."""
 
@@ -210,7 +279,26 @@ class Manifest(_Part):
     def open_events(self) -> int:
         """Number of offsets that were read and have no fate yet; segments may contain more events."""
         read = sum(topic.next_offset - topic.first_offset for topic in self.topics.values())
+        if self.inherited is not None:
+            read += self.inherited.offsets
         return read - sum(count for fate, count in self.totals.items() if fate != "facts")
+
+    def log(self, topic: str) -> Log:
+        """Return the log that this partition reads of a topic."""
+        return Log(self.generation, topic, self.partition)
+
+    def logs(self) -> tuple[LogSpan, ...]:
+        """Return what was read in all generations, oldest first."""
+        current = (
+            LogSpan(
+                **self.log(topic.name)._asdict(),
+                kind=kind,
+                first_offset=topic.first_offset,
+                next_offset=topic.next_offset,
+            )
+            for kind, topic in self.topics.items()
+        )
+        return (*self.earlier_logs, *current)
 
     def live(self) -> frozenset[str]:
         """Return the names of the segments and residue that the next close reads."""

@@ -46,6 +46,7 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
             for removal in removals(storage, each)
             for fate, count in removal.rows.items()
         ],
+        "gaps": [dict(gap) for manifest in manifests for gap in manifest.gaps],
         "retention": [*_retention(manifests)],
         "source.deleted_names": [
             {"kind": kind, "name": name} for each in manifests for kind, name in each.deleted_names

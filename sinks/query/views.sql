@@ -18,6 +18,12 @@ CREATE TABLE topics (
 -- A row is a fate of rows that were deleted on purpose at one time.
 CREATE TABLE removals (removed_at TIMESTAMPTZ, "rule" VARCHAR, "partition" INTEGER, fate VARCHAR, "rows" BIGINT);
 
+-- A row is a recorded loss of records; NULL where it is unknown.
+CREATE TABLE gaps (
+    topic VARCHAR, "partition" INTEGER, generation INTEGER, kind VARCHAR, reason VARCHAR, first_offset BIGINT,
+    next_offset BIGINT, records BIGINT, since TIMESTAMPTZ, until TIMESTAMPTZ, recorded_at TIMESTAMPTZ
+);
+
 -- A row is a flag, and since when its events and facts are there: older ones were deleted because of their age.
 CREATE TABLE retention (flag_key VARCHAR, events_since TIMESTAMPTZ, facts_since TIMESTAMPTZ);
 
