@@ -74,6 +74,8 @@ def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[Change]:
 
 def effect_of(path: Path) -> ChangeEffect:
     """Return what a change of the field does to the evidence of a live experiment."""
+    if path[:2] == ("flag", "variations") and path[3:] == ("models",):  # describes the route, without changing it
+        return "additive"
     return _EFFECTS.get(path[:2], "additive")
 
 

@@ -77,6 +77,11 @@ class VariationRoute(_Block):
     model_route: Name | None = Field(None, description="Model, or model policy. Without it, any model is accepted.")
     prompt_version: Name | None = Field(None, description="Version of the prompt. Without it, any is accepted.")
     retrieval_profile: Name | None = Field(None, description="Retrieval settings. Without it, any are accepted.")
+    models: tuple[Name, ...] = Field(
+        (),
+        description="Models that `modelRoute` stands for, such as `[gpt-4.1]`. An answer from any other counts as a "
+        "fallback.",
+    )
 
 
 class Assignment(_Block):

@@ -5,6 +5,7 @@ version it was read under. `contracts.flag_files` has the fields of the file.
 """
 
 import hashlib
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
@@ -29,6 +30,7 @@ from contracts.flag_files import (
 )
 from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
+from contracts.models import pattern_of
 from contracts.yaml_lines import read_yaml
 
 DEFAULT_WINDOW: Final = DAY  # the metric window of a flag without metrics
@@ -62,6 +64,28 @@ class Route:
     model_route: str | None = None
     prompt_version: str | None = None
     retrieval_profile: str | None = None
+    models: tuple[str, ...] = field(default=(), compare=False)
+    """The models that `model_route` stands for. Listing them does not make it another route."""
+
+    @property
+    def model_pattern(self) -> str | None:
+        """A regular expression for all accepted model names, for Python and DuckDB; None accepts any."""
+        names = filter(None, (self.model_route, *self.models))
+        return "|".join(map(pattern_of, names)) or None
+
+    def accepts_model(self, model: str) -> bool:
+        """Return whether an answer from this model is as planned."""
+        pattern = self.model_pattern
+        return pattern is None or re.fullmatch(pattern, model) is not None
+
+    def drift(self, model_route: str, prompt_version: str, retrieval_profile: str) -> list[str]:
+        """Return the `DIMENSIONS` in which a call differs from this route."""
+        as_planned = {
+            "model_route": self.accepts_model(model_route),
+            "prompt_version": self.prompt_version in {None, prompt_version},
+            "retrieval_profile": self.retrieval_profile in {None, retrieval_profile},
+        }
+        return [dimension for dimension, matches in as_planned.items() if not matches]
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,7 +303,7 @@ def _enter(known: dict[str, Contract], key: str, contract: Contract, place: str)
 
 def _route(flag: Flag, value: VariationRoute | str | float) -> Route:
     if isinstance(value, VariationRoute):
-        return Route(value.model_route, value.prompt_version, value.retrieval_profile)
+        return Route(value.model_route, value.prompt_version, value.retrieval_profile, value.models)
     return Route(str(value)) if flag.type == "string" else Route()
 
 

@@ -6,8 +6,9 @@ from typing import Any, Final
 from contracts.flag_files import FailureRule, FallbackRule, GuardrailRule, MetricRule, SegmentRule, TelemetryRule
 from contracts.flags import Contract
 from signals.detector import Detector
+from signals.fallbacks import Fallbacks
 from signals.missing_telemetry import MissingTelemetry
-from signals.rates import Failures, Fallbacks, MetricBound
+from signals.rates import Failures, MetricBound
 from signals.segment_harm import SegmentHarm
 from signals.severe_issue import SevereIssue
 

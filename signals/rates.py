@@ -185,7 +185,7 @@ class RateDetector(Detector[_Rule]):
     def affected(self, signal: Signal) -> tuple[str, str]: ...
 
 
-class _Exposures(RateDetector[_Rule]):
+class MarkedExposures(RateDetector[_Rule]):
     """Counts the units of which any exposure has a mark."""
 
     reads = "exposure"
@@ -199,9 +199,9 @@ class _Exposures(RateDetector[_Rule]):
     def metric(self) -> Metric:
         return Metric(self.column, "", self.column, "proportion", "any", 0, "decrease")
 
-    def sightings(self, events: pa.Table) -> Sightings:
-        exposures = events.filter(pc.equal(events["kind"], "exposure"))
-        return self.as_sightings(exposures, exposures[self.column].fill_null(False).cast(pa.float64()).to_numpy())  # noqa: FBT003
+    @abstractmethod
+    def condition(self, signal: Signal) -> str:
+        """Return whether an exposure has the mark, in SQL."""
 
     def summary(self, signal: Signal) -> str:
         _, share, lately, allowed = _figures(signal)
@@ -213,23 +213,23 @@ class _Exposures(RateDetector[_Rule]):
 
     def affected(self, signal: Signal) -> tuple[str, str]:
         events = events_of(signal, "kind = 'exposure'")
-        return _OF_EXPOSURES.format(column=self.column, events=events), "CASE WHEN value THEN 1 END"
+        return _OF_EXPOSURES.format(column=self.condition(signal), events=events), "CASE WHEN value THEN 1 END"
 
 
-class Fallbacks(_Exposures[FallbackRule]):
-    """Compares the share of units that got a fallback with what is allowed."""
-
-    kind = "fallbacks"
-    column = "fallback_used"
-    title, have = "Units that got a fallback", "got a fallback"
-
-
-class Failures(_Exposures[FailureRule]):
+class Failures(MarkedExposures[FailureRule]):
     """Compares the share of units with a failed call with what is allowed."""
 
     kind = "failures"
     column = "failed"
     title, have = "Units with a call that failed", "had a call that failed"
+
+    def sightings(self, events: pa.Table) -> Sightings:
+        exposures = events.filter(pc.equal(events["kind"], "exposure"))
+        failed = is_set(exposures["failed"])
+        return self.as_sightings(exposures, failed.astype(float))
+
+    def condition(self, signal: Signal) -> str:  # noqa: ARG002
+        return "failed"
 
 
 class MetricBound(RateDetector[MetricRule]):
@@ -312,6 +312,11 @@ class MetricBound(RateDetector[MetricRule]):
         if metric.missing is not None:  # units without an event count as 0
             which, reading = f"({which} OR kind = 'exposure')", f"CASE WHEN kind = 'exposure' THEN 0 ELSE {reading} END"
         return _OF_OUTCOMES.format(reading=reading, value=value, events=events_of(signal, which)), harm
+
+
+def is_set(column: pa.ChunkedArray) -> Booleans:
+    """Return a column of booleans, with false for null."""
+    return np.asarray(pc.fill_null(column, fill_value=False))
 
 
 def _figures(signal: Signal) -> tuple[str, str, str, str]:

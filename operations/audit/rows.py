@@ -149,7 +149,7 @@ def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
         return False
     route = contract.variations[exposure.variation]
     return (
-        route.model_route not in {None, exposure.model_route}
+        not route.accepts_model(exposure.model_route or "")
         or route.prompt_version not in {None, exposure.prompt_version}
         or route.retrieval_profile not in {None, exposure.retrieval_profile}
     )

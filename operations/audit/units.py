@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from contracts.fates import MARKS
 from contracts.flags import Contract
 from contracts.times import format_time
 from operations.audit.join import FlagClose, closes_of, join
@@ -110,6 +111,7 @@ def compare_units(
             if has_grown:  # a close may have deleted a window that only the longer reach finds
                 for row in (*joined.unjoined, *found["unjoined"]):
                     row["reason"] = {"no_exposure": "outside_window"}.get(row["reason"], row["reason"])
+            _allow_former_drift(joined.facts, joined.events, found["facts"], history.contracts)
             for table in _KEYS:
                 expected, rows_found = (
                     history.kept(flag_key, table, some) for some in (getattr(joined, table), found[table])
@@ -148,6 +150,22 @@ def _plain(column: pa.Array) -> list[Any]:
         ends, keys, items = column.offsets.to_pylist(), column.keys.to_pylist(), column.items.to_pylist()
         return [dict(zip(keys[begin:end], items[begin:end], strict=True)) for begin, end in pairwise(ends)]
     return column.to_pylist()  # type: ignore[no-any-return]
+
+
+def _allow_former_drift(
+    facts: Sequence[TableRow], events: Sequence[TableRow], stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Expect `route_drift` where a release before 0.2.0 set it for another spelling of the planned model."""
+    marked = {_KEYS["facts"](row) for row in stored if "route_drift" in row["flags"]}
+    for fact in facts:
+        if _KEYS["facts"](fact) not in marked:
+            continue
+        planned = contracts[fact["contract_version"]].variations[fact["variation"]].model_route
+        window = (fact["variation"], fact["window_start"])
+        reported = {row["model_route"] for row in events if (row["variation"], row["window_start"]) == window}
+        if planned is not None and reported - {None, planned}:
+            fact["flags"] = sorted({*fact["flags"], "route_drift"}, key=MARKS.index)
+            fact["clean"] = False
 
 
 def _compare(

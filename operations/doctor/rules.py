@@ -15,6 +15,8 @@ from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
 from signals.detector import LEAST_UNITS
 from signals.detectors import detectors_of
+from signals.fallbacks import is_answered, is_comparable
+from signals.rates import is_set
 from sinks.formats.arrays import Coded, times
 
 NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
@@ -38,9 +40,7 @@ def check_exposures(flag: FlagSample) -> Iterator[Result]:
         details.append(Detail(f"{part} exposures are of segments that do not take part, such as {segments}"))
     if details:
         yield Finding("excluded_units", "units are left out of the comparison.", details)
-    if (part := parts["route_drift"]).matters:
-        seen = f"{part} exposures ran another route than the flag file names."
-        yield Finding("route_drift", seen, [*_routes(contract, marked["route_drift"])])
+    yield from _check_routes(contract, exposures, marked["route_drift"])
     if len(exposures) >= ENOUGH and (missing := [*_missing(contract, exposures)]):
         yield Finding("missing_attributes", "exposures lack attributes.", missing)
 
@@ -57,15 +57,39 @@ def _marked(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
     return {mark: exposures.take(row.filter(pc.equal(names, mark))) for mark in marks}
 
 
+def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) -> Iterator[Finding]:
+    """Report route names that never match a reported model, and route drift."""
+    unmatched = []
+    for variation, route in contract.variations.items():
+        models = _answers(exposures, variation)
+        if models and not any(is_comparable(contract, route, model) for model in models):
+            [(model, _)] = models.most_common(1)
+            unmatched.append(Detail(f"{variation}: modelRoute {model} in place of {route.model_route}"))
+    if unmatched:
+        yield Finding("unmatched_model_names", "model names never match the flag file.", unmatched)
+
+    share = Share(len(drifted), len(exposures))
+    if share.matters:
+        seen = f"{share} exposures ran another route than the flag file names."
+        yield Finding("route_drift", seen, [*_routes(contract, drifted)])
+
+
+def _answers(exposures: pa.Table, variation: str) -> Counter[str]:
+    """Count the answers of a variation by model, without reported fallbacks."""
+    calls = exposures.filter(pc.equal(exposures["variation"], variation))
+    answered = is_answered(calls) & ~is_set(calls["fallback_used"])
+    return Counter(calls["model_route"].filter(pa.array(answered)).to_pylist())
+
+
 def _routes(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
     """Yield what ran in place of what the flag file names, the most frequent first."""
     ran = zip(*(drifted[name].to_pylist() for name in ("variation", *DIMENSIONS)), strict=True)
     for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_SHOWN):
-        wanted = [getattr(contract.variations[variation], dimension) for dimension in DIMENSIONS]
+        planned = contract.variations[variation]
+        reported = dict(zip(DIMENSIONS, route, strict=True))
         differing = [
-            f"{wire} {did} in place of {want}"
-            for wire, did, want in zip(DIMENSIONS.values(), route, wanted, strict=True)
-            if want not in {None, did}
+            f"{DIMENSIONS[name]} {reported[name]} in place of {getattr(planned, name) or ', '.join(planned.models)}"
+            for name in planned.drift(*route)
         ]
         yield Detail(f"{variation}, {count:,} exposures: {', '.join(differing)}")
 

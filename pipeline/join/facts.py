@@ -108,8 +108,7 @@ class Facts:
 def _drifts(contract: Contract, variation: str, *ran: str) -> bool:
     """Return whether an exposure ran something other than the contract names for its variation."""
     route = contract.variations.get(variation)
-    wanted = [getattr(route, dimension, None) for dimension in DIMENSIONS]
-    return any(want not in {None, did} for want, did in zip(wanted, ran, strict=True))
+    return route is not None and bool(route.drift(*ran))
 
 
 def _is_other_unit(contract: Contract, unit: str) -> bool:

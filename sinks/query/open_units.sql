@@ -2,12 +2,18 @@
 
 -- A row is a unit of a flag with an open metric window: what is known so far of its earliest one, in the columns of a fact.
 -- The marks mean what they do in facts; variation_mismatch comes when the window closes.
-WITH judged AS (
+WITH models AS (
+    -- A row is a model name that exposures report. DuckDB compiles a pattern for each row, so each name is checked once.
+    SELECT reported.*, NOT regexp_full_match(reported.model_route, routes.model_pattern) AS is_other
+    FROM (SELECT DISTINCT contract_version, variation, model_route FROM source.open_events WHERE kind = 'exposure') AS reported
+    JOIN source.routes USING (contract_version, variation)
+),
+judged AS (
     -- A row is an exposure whose window is open, with what is wrong with it.
     SELECT
         exposed.*,
         NOT exposed.fallback_used AND NOT coalesce(exposed.failed, false) AND (
-            exposed.model_route <> routes.model_route
+            coalesce(models.is_other, false)
             OR exposed.prompt_version <> routes.prompt_version
             OR exposed.retrieval_profile <> routes.retrieval_profile
         ) AS has_drifted,
@@ -18,6 +24,7 @@ WITH judged AS (
             OR NOT list_contains(exposed.segments, rules.eligible_segment)
         ) AS is_excluded
     FROM source.open_events AS exposed
+    LEFT JOIN models USING (contract_version, variation, model_route)
     LEFT JOIN source.contracts AS rules USING (contract_version)
     LEFT JOIN source.routes USING (contract_version, variation)
     WHERE exposed.kind = 'exposure'

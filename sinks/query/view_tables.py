@@ -71,7 +71,7 @@ def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) ->
         tables["source.contracts"].append(of | contract | {"epoch": epochs[each.version]})
         for name, route in each.variations.items():
             what = {dimension: getattr(route, dimension) for dimension in DIMENSIONS}
-            tables["source.routes"].append(of | what | {"variation": name})
+            tables["source.routes"].append(of | what | {"variation": name, "model_pattern": route.model_pattern})
         entries = [(None, _BEGINNING), *each.states, (None, _END)] if each.states else []
         for (state, since), (_, until) in pairwise(entries):
             is_wrong = state in UNUSED_STATES

@@ -44,7 +44,8 @@ CREATE TABLE source.contracts (
 
 -- A row is a variation of a version: what it runs; NULL accepts any.
 CREATE TABLE source.routes (
-    contract_version VARCHAR, variation VARCHAR, model_route VARCHAR, prompt_version VARCHAR, retrieval_profile VARCHAR
+    contract_version VARCHAR, variation VARCHAR, model_route VARCHAR, prompt_version VARCHAR, retrieval_profile VARCHAR,
+    model_pattern VARCHAR
 );
 
 -- A row is a state of a version's experiment, with its time.
@@ -87,7 +88,7 @@ WITH recorded AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
-    topic, partition, "offset", contract_version, trace_id
+    topic, partition, "offset", contract_version, trace_id, model_route
 FROM recorded;
 
 -- A row is an exposure whose metric window is still open.

@@ -350,3 +350,12 @@ def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> Non
 def test_every_finding_is_planted_here() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
+
+
+@pytest.mark.parametrize(
+    ("model", "expected"),
+    [("openai/support_model_b-2026-01-01", []), ("gpt-4.1", ["route_drift", "unmatched_model_names"])],
+)
+def test_model_names_are_compared_as_workers_do(model: str, expected: list[str]) -> None:
+    fault = to("exposure", lambda sent: sent.with_body(modelRoute=model), "candidate")
+    assert sorted(found(map(fault, healthy()))) == expected

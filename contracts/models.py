@@ -1,0 +1,83 @@
+"""Decides whether the model that answered is one that a flag file names.
+
+Providers answer a request for `gpt-4.1` as `gpt-4.1-2025-04-14`, and gateways as `openai/gpt-4.1`. These are the same
+model, while `gpt-4.1-nano` is another one. The patterns work in Python and in DuckDB's `regexp_full_match`.
+"""
+
+import re
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+_VENDOR: Final = (
+    "(?:ai21|amazon|anthropic|azure|azure_openai|bedrock|cohere|deepseek|google|google-gla|google-vertex|google_genai"
+    "|groq|meta|mistral|ollama|openai|openrouter|qwen|xai)"
+)
+_REGION: Final = "(?:apac|au|ca|eu|global|jp|us|us-gov)"
+_PROVIDER: Final = rf"(?:[^/]+/)*(?:{_VENDOR}:)?(?:(?:{_REGION}\.)?{_VENDOR}\.)?"
+"""Any path, or a known vendor: dots and colons also occur inside names, as in `gpt-4.1` and `llama3:8b`."""
+
+_YEAR: Final = "20[0-9]{2}"
+_MONTH: Final = "(?:0[1-9]|1[0-2])"
+_DAY: Final = "(?:0[1-9]|[12][0-9]|3[01])"
+_SNAPSHOTS: Final = (
+    f"{_YEAR}-?{_MONTH}-?{_DAY}",  # gpt-4.1-2025-04-14, claude-sonnet-4-20250514
+    f"{_MONTH}-?{_DAY}",  # gpt-4-0613
+    f"2[3-9]{_MONTH}",  # mistral-large-2411
+    f"{_MONTH}-{_YEAR}",  # command-r-08-2024
+    "00[0-9]",  # gemini-2.0-flash-001
+)
+_SNAPSHOT: Final = "|".join(_SNAPSHOTS)
+_LATEST: Final = "[-@:]latest"
+_REVISION: Final = "-v[0-9]+:[0-9]+"  # Amazon Bedrock
+
+_NAME: Final = re.compile(f"({_PROVIDER})(.+?)(?:[-@]({_SNAPSHOT})|{_LATEST})?({_REVISION})?", re.DOTALL)
+
+
+class ModelName(NamedTuple):
+    """The parts of a name such as `us.anthropic.claude-sonnet-4-20250514-v1:0`; absent parts are empty."""
+
+    provider: str
+    model: str
+    snapshot: str
+    """The dated version."""
+    revision: str
+
+
+def parse_model(name: str) -> ModelName:
+    """Split a model name into its parts."""
+    match = _NAME.fullmatch(name)
+    if match is None:
+        return ModelName("", name, "", "")
+    return ModelName(*match.groups(default=""))
+
+
+@lru_cache(maxsize=4096)
+def pattern_of(planned: str) -> str:
+    """Return a regular expression for all names of a model that a flag file names.
+
+    A date in the flag file pins that version. A provider rules out other providers, but an answer need not name one:
+    most responses do not.
+    """
+    name = parse_model(planned)
+
+    provider = _PROVIDER
+    if name.provider:
+        provider = _pinned_provider(name.provider)
+
+    snapshot = f"(?:[-@](?:{_SNAPSHOT})|{_LATEST})?"
+    if name.snapshot:
+        snapshot = f"[-@]{name.snapshot}"
+
+    return f"{provider}{_escape(name.model)}{snapshot}(?:{name.revision or _REVISION})?"
+
+
+def _pinned_provider(provider: str) -> str:
+    """Match the provider behind further gateways, or without its first steps: each gateway strips its own name."""
+    pattern = "(?:[^/]+/)*"
+    for step in re.findall("[^/]+/?", provider):
+        pattern = f"(?:{pattern}{_escape(step)})?"
+    return pattern
+
+
+def _escape(text: str) -> str:
+    return re.sub(r"[\\.^$*+?()\[\]{}|]", r"\\\g<0>", text)

@@ -1,0 +1,49 @@
+"""Model names mean the same in Python and in SQL."""
+
+import duckdb
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from contracts.changes import epoch_key
+from contracts.flags import Route, load_contract
+from tests.contracts.records import EXAMPLE
+
+
+def accepts(route, model):
+    [(in_sql,)] = duckdb.execute("SELECT regexp_full_match(?, ?)", [model, route.model_pattern]).fetchall()
+    assert in_sql == route.accepts_model(model)
+    return in_sql
+
+
+@pytest.mark.parametrize(
+    ("planned", "same", "other"),
+    [
+        ("gpt-4.1", "gpt-4.1-2025-04-14 openrouter/openai/gpt-4.1 openai:gpt-4.1", "gpt-4.1-nano-2025-04-14 gpt-401"),
+        ("gpt-4", "gpt-4-0613", "gpt-4o gpt-4.1 gpt-4-32k chatgpt-4 ft:gpt-4:acme::x"),
+        ("claude-opus-4", "claude-opus-4@20250514 us.anthropic.claude-opus-4-20250514-v1:0", "claude-opus-4-1"),
+        ("mistral-large-latest", "mistral-large-2411 mistral/mistral-large", "mistral-small-2411"),
+        ("gemini-2.0-flash", "models/gemini-2.0-flash-001", "gemini-2.0-flash-lite-001"),
+        ("gpt-4o-2024-08-06", "azure/gpt-4o-2024-08-06", "gpt-4o gpt-4o-2024-11-20"),
+        ("azure/gpt-4o", "gpt-4o-2024-08-06 proxy/azure/gpt-4o", "openai/gpt-4o"),
+        ("openrouter/openai/gpt-4o", "openai/gpt-4o gpt-4o", "azure/gpt-4o"),
+        ("llama3:8b", "ollama/llama3:8b", "llama3:70b qwen:8b 8b"),
+    ],
+)
+def test_dates_and_providers_name_the_same_model_unless_pinned(planned, same, other):
+    assert [name for name in f"{same} {other}".split() if accepts(Route(planned), name)] == same.split()
+
+
+@settings(max_examples=100, derandomize=True, deadline=None)
+@given(st.lists(st.sampled_from([*"a/.:@-(*\\[|é \n", "openai", "0613", "latest", "-v1:0"]), min_size=1).map("".join))
+def test_any_name_matches_itself_and_is_no_pattern(name):
+    assert accepts(Route(name), name)
+    assert not accepts(Route(name), "z")
+
+
+def test_listing_models_keeps_the_epoch():
+    text = EXAMPLE.replace("support_model_b", "support_model_b\n      models: [gpt-4.1, o3]")
+    listed = load_contract(text, "flag.yaml")
+    route = listed.variations["candidate"]
+    assert [accepts(route, name) for name in ("support_model_b", "o3-2025-04-16", "o3-mini")] == [True, True, False]
+    assert epoch_key(listed) == epoch_key(load_contract(EXAMPLE, "flag.yaml"))

@@ -1,0 +1,58 @@
+"""Fallback rules count answers from another model, unless the names never matched."""
+
+import duckdb
+import numpy as np
+import pytest
+
+from contracts.flags import load_contract
+from signals.detectors import detectors_of
+from tests.signals.test_rules import signals_of
+from tests.signals.traffic import MINUTE, START, contract_with, events
+
+CONTRACT = contract_with("fallbacks: {above: 0.05, window: 15m}")
+LISTED = load_contract(CONTRACT.text.replace("support_model_b", "support_model_b\n      models: [o3]"), "flag.yaml")
+
+
+def calls(contract, before, after, **columns):
+    """Return ten minutes of calls; the model changes after five."""
+    return events(
+        kind="exposure",
+        event_time=START + np.arange(200) * MINUTE // 20,
+        unit_id=[f"conv_{number}" for number in range(200)],
+        variation="candidate",
+        model_route=[before] * 100 + [after] * 100,
+        fallback_used=False,
+        **{"contract_version": contract.version} | columns,
+    )
+
+
+@pytest.mark.parametrize(
+    ("contract", "before", "after"),
+    [
+        (CONTRACT, "support_model_b-2026-01-01", "gpt-4o"),
+        (CONTRACT, "support_model_a", "support_model_a"),
+        (LISTED, "gpt-4o", "gpt-4o"),
+    ],
+)
+def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before, after):
+    exposures = calls(contract, before, after)
+    [signal] = signals_of(contract, exposures, 10)
+    assert "another model answered" in signal.summary
+
+    with duckdb.connect() as connection:
+        connection.from_arrow(exposures).select(f"*, '{contract.flag_key}' AS flag_key").create_view("all_events")
+        [(_, units, share)] = connection.sql(detectors_of(contract)[0].query(signal)).fetchall()
+    assert round(units * share) == signal.evidence.numbers["affected"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "columns"),
+    [
+        pytest.param("gpt-4.1", "gpt-4.1", {}, id="names never matched"),
+        pytest.param("gpt-4.1", "support_model_b", {}, id="the service was corrected"),
+        pytest.param("support_model_b", "gpt-4.1", {"failed": [True] * 100 + [False] * 100}, id="only failures match"),
+        pytest.param("support_model_a", "support_model_b", {"contract_version": "old"}, id="the route was changed"),
+    ],
+)
+def test_other_names_alone_do_not_fire(before, after, columns):
+    assert signals_of(CONTRACT, calls(CONTRACT, before, after, **columns), 10) == []
