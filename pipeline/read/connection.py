@@ -33,6 +33,7 @@ from aiokafka.protocol.metadata import MetadataRequest
 
 from contracts.errors import KafkaUnavailable, SettingsError
 from pipeline.settings import Settings
+from sinks.extras import remedy
 
 log = logging.getLogger(__name__)
 
@@ -164,8 +165,7 @@ def _from_iam(region: str) -> Token:
         from aws_msk_iam_sasl_signer import MSKAuthTokenProvider  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
         raise SettingsError(
-            f"EVIDENCE_KAFKA_MSK_REGION={region}: support for Amazon MSK is not installed; "
-            "run: pip install 'evidence-pipeline[msk]'"
+            f"EVIDENCE_KAFKA_MSK_REGION={region}: support for Amazon MSK is not installed; {remedy('msk')}"
         ) from None
     try:
         value, expires_ms = MSKAuthTokenProvider.generate_auth_token(region)

@@ -11,6 +11,7 @@ A missing file is a `FileNotFoundError`, because only the caller knows whether i
 from pathlib import Path
 
 from contracts.errors import SettingsError
+from sinks.extras import remedy
 from sinks.storage.local import LocalStorage
 from sinks.storage.protocol import WAY_OUT, Sink, Storage, StoredFile, one_line, parallel
 
@@ -48,7 +49,5 @@ def open_storage(lake: str) -> Storage:
     try:
         from sinks.storage.bucket import BucketStorage  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
-        raise SettingsError(
-            f"EVIDENCE_LAKE={lake}: support for buckets is not installed; run: pip install 'evidence-pipeline[cloud]'"
-        ) from None
+        raise SettingsError(f"EVIDENCE_LAKE={lake}: support for buckets is not installed; {remedy('cloud')}") from None
     return BucketStorage(lake)
