@@ -279,6 +279,9 @@ class FailureRule(_Block):
     """Roll back when too many units had a call that failed."""
 
     failed: Literal[True] = Field(description="Always `true`: the rule is about exposures with `failed`.")
+    cancelled: bool = Field(
+        default=False, description="Whether calls that were cancelled before any answer count as failed."
+    )
     above: Share = Field(description="Share of units with a failed call, from 0 to 1.")
     window: RuleWindow
     minimum_units: RuleUnits = 1
@@ -304,6 +307,7 @@ _RULES: Final = {
     "worseBy": "[segment rule]",
     "metric": "[metric rule]",
     "failed": "[failure rule]",
+    "cancelled": "[failure rule]",
 }
 
 

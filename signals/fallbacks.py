@@ -27,7 +27,7 @@ from signals.windows import Sightings
 from sinks.formats.arrays import Booleans, Coded
 from sinks.query.sql_text import literal
 
-_ANSWERED: Final = "failed IS NOT TRUE"
+_ANSWERED: Final = "failed IS NOT TRUE AND cancelled IS NOT TRUE"
 _OTHER_MODELS: Final = "other_models"
 
 
@@ -127,7 +127,7 @@ def is_comparable(contract: Contract, route: Route, model: str) -> bool:
 
 def is_answered(exposures: pa.Table) -> Booleans:
     """Return which calls got an answer; the others may not know their model."""
-    return ~is_set(exposures["failed"])
+    return ~is_set(exposures["failed"]) & ~is_set(exposures["cancelled"])
 
 
 def _named_routes(contract: Contract) -> list[Route]:

@@ -226,10 +226,16 @@ class Failures(MarkedExposures[FailureRule]):
     def sightings(self, events: pa.Table) -> Sightings:
         exposures = events.filter(pc.equal(events["kind"], "exposure"))
         failed = is_set(exposures["failed"])
+        if self.rule.cancelled:
+            failed = failed | is_set(exposures["cancelled"])
         return self.as_sightings(exposures, failed.astype(float))
 
     def condition(self, signal: Signal) -> str:  # noqa: ARG002
-        return "failed"
+        return "failed OR cancelled" if self.rule.cancelled else "failed"
+
+    def summary(self, signal: Signal) -> str:
+        summary = super().summary(signal)
+        return f"{summary}, including cancelled calls" if self.rule.cancelled else summary
 
 
 class MetricBound(RateDetector[MetricRule]):

@@ -145,7 +145,7 @@ def _state_at(instant: int, contract: Contract) -> str | None:
 
 def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
     """Return whether another route ran than the variation's; fallbacks and failed calls may name any."""
-    if exposure.fallback_used or exposure.failed:
+    if exposure.fallback_used or exposure.failed or exposure.cancelled:
         return False
     route = contract.variations[exposure.variation]
     return (

@@ -22,7 +22,7 @@ from sinks.formats.arrays import Booleans, Coded, Integers, entries, offsets, ta
 from sinks.formats.tables import FACTS
 
 _ROUTE: Final = ("assignment_unit", *DIMENSIONS)
-_OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", *_ROUTE]
+_OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
 _OF_OUTCOMES: Final = ["event", "event_time", "values"]
 OF_EVENTS: Final = sorted({"kind", *_OF_EXPOSURES, *_OF_OUTCOMES})
 """The columns that facts need of their events."""
@@ -69,11 +69,12 @@ class Facts:
         unit = contract.paired(Coded.of(exposures["assignment_unit"]))
         fell_back = exposures["fallback_used"].to_numpy()
         failed = pc.fill_null(exposures["failed"], fill_value=False).to_numpy()
+        cancelled = pc.fill_null(exposures["cancelled"], fill_value=False).to_numpy()
         self._count("fallbacks", fact[fell_back])
         self._count("failures", fact[failed])
         self._count("fallback_contaminated", fact[fell_back])
-        # A fallback runs another route on purpose, and a call that failed may not know which one it was.
-        self._count("route_drift", fact[ran.where(_drifts) & ~fell_back & ~failed])
+        # A fallback runs another route on purpose, and a call without an answer may not know which one it was.
+        self._count("route_drift", fact[ran.where(_drifts) & ~fell_back & ~failed & ~cancelled])
         self._count("assignment_unit_mismatch", fact[unit.where(_is_other_unit)])
         self._count("excluded_unit", fact[_is_excluded(contract, exposures["segments"].combine_chunks())])
 

@@ -12,7 +12,7 @@ judged AS (
     -- A row is an exposure whose window is open, with what is wrong with it.
     SELECT
         exposed.*,
-        NOT exposed.fallback_used AND NOT coalesce(exposed.failed, false) AND (
+        NOT exposed.fallback_used AND exposed.failed IS NOT TRUE AND exposed.cancelled IS NOT TRUE AND (
             coalesce(models.is_other, false)
             OR exposed.prompt_version <> routes.prompt_version
             OR exposed.retrieval_profile <> routes.retrieval_profile

@@ -88,7 +88,7 @@ WITH recorded AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
-    topic, partition, "offset", contract_version, trace_id, model_route
+    topic, partition, "offset", contract_version, trace_id, model_route, cancelled
 FROM recorded;
 
 -- A row is an exposure whose metric window is still open.

@@ -56,3 +56,11 @@ def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before,
 )
 def test_other_names_alone_do_not_fire(before, after, columns):
     assert signals_of(CONTRACT, calls(CONTRACT, before, after, **columns), 10) == []
+
+
+@pytest.mark.parametrize(("option", "fired"), [("", []), ("cancelled: true, ", ["failures"])])
+def test_cancelled_calls_count_only_where_the_flag_file_says_so(option, fired):
+    bound = "above: 0.05, window: 15m"
+    contract = contract_with(f"failures: {{failed: true, {option}{bound}}}\nfallbacks: {{{bound}}}")
+    exposures = calls(contract, "support_model_b", "support_model_a", cancelled=True)
+    assert [signal.rule for signal in signals_of(contract, exposures, 10)] == fired
