@@ -1,5 +1,8 @@
 """The errors that this software reports. Each message is one line that says what is wrong and how to fix it."""
 
+from contracts.limits import MESSAGE_LENGTH
+from contracts.text import shortened
+
 
 class EvidenceError(Exception):
     """The root of all errors that this software reports."""
@@ -12,6 +15,8 @@ class ContractError(EvidenceError):
     """
 
     def __init__(self, file: str, line: int, field: str, problem: str) -> None:
+        field = shortened(field, MESSAGE_LENGTH)
+        problem = shortened(problem, MESSAGE_LENGTH)
         self.file, self.line, self.field, self.problem = file, line, field, problem
         super().__init__(f"{file}:{line}: {field}: {problem}")
 
@@ -49,7 +54,7 @@ class Fenced(LakeError):
 
 
 class UnreadableTable(EvidenceError):
-    """A table that a metric names is missing, lacks a column, or has other values."""
+    """A user's file is missing, lacks a column, or has invalid or ambiguous values."""
 
 
 class StorageUnavailable(EvidenceError):

@@ -30,10 +30,11 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
 from contracts.columns import Kind
+from contracts.limits import NAME_LENGTH, UNIT_ID_LENGTH
 from contracts.times import EARLIEST, format_time, parse_time
 
-Name = Annotated[str, StringConstraints(min_length=1, max_length=256)]
-UnitId = Annotated[str, StringConstraints(min_length=1, max_length=1024)]
+Name = Annotated[str, StringConstraints(min_length=1, max_length=NAME_LENGTH)]
+UnitId = Annotated[str, StringConstraints(min_length=1, max_length=UNIT_ID_LENGTH)]
 
 
 _GREATEST: Final = sys.float_info.max

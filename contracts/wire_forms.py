@@ -17,15 +17,15 @@ from pydantic_core import from_json
 
 from contracts.columns import Kind
 from contracts.events import MODELS, Event
+from contracts.limits import NAME_LENGTH
 from contracts.times import UNSET, epoch_time, format_time
 
 Json = Any  # as JSON is read
 Standardizer = Callable[[Json], Json]
 """Returns the value as the model reads it, None if it is absent, or the same value if its meaning is not clear."""
 
-_LONGEST_NAME: Final = 256  # characters
 _LONGEST_REASON: Final = 1024  # characters
-_LARGEST: Final = 10**_LONGEST_NAME
+_LARGEST: Final = 10**NAME_LENGTH
 _EXACT: Final = 2**53  # doubles skip whole numbers beyond it
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
@@ -85,7 +85,7 @@ def _others(kind: Kind, fields: dict[str, Json], others: Mapping[str, Json], odd
             odd.append(OddField(name, f"no field of {kind}s"))
         elif value is not None and value != "":
             number = _number(value)
-            if isinstance(number, bool | float) and math.isfinite(number) and 0 < len(name) <= _LONGEST_NAME:
+            if isinstance(number, bool | float) and math.isfinite(number) and 0 < len(name) <= NAME_LENGTH:
                 metrics[name] = number
             else:
                 odd.append(OddField(name, "no number or boolean, so no metric"))
@@ -177,14 +177,14 @@ def _attributes(value: Json, odd: list[OddField]) -> dict[str, str] | None:
             odd.append(OddField("attributes", "no object"))
         return None
     texts = {name: _text(each) for name, each in value.items() if each is not None}
-    kept = {name: text for name, text in texts.items() if isinstance(text, str) and 0 < len(name) <= _LONGEST_NAME}
+    kept = {name: text for name, text in texts.items() if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH}
     odd += [OddField(f"attributes.{name}", "no text") for name in texts if name not in kept]
     return kept
 
 
 def _segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
     texts = [_text(each) for each in (value if isinstance(value, list) else [value]) if each not in (None, "", {})]
-    kept = tuple(text for text in texts if isinstance(text, str) and len(text) <= _LONGEST_NAME)
+    kept = tuple(text for text in texts if isinstance(text, str) and len(text) <= NAME_LENGTH)
     if len(kept) < len(texts):
         odd.append(OddField("segments", "not only texts of up to 256 characters"))
     return kept if kept or isinstance(value, list) else None
@@ -217,7 +217,7 @@ _DESCRIPTIONS: Final[Mapping[str, Callable[[Json, list[OddField]], Json]]] = {
     "segments": _segments,
     "cancelled": _cancelled,
     "reason": _up_to(_LONGEST_REASON, "reason"),
-    "traceId": _up_to(_LONGEST_NAME, "traceId"),
+    "traceId": _up_to(NAME_LENGTH, "traceId"),
 }
 _OWN_FORMS: Final[Mapping[str, Standardizer]] = {
     "fallbackUsed": _boolean,

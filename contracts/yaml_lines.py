@@ -16,10 +16,9 @@ from ruamel.yaml.nodes import MappingNode, ScalarNode
 from ruamel.yaml.reader import ReaderError
 
 from contracts.errors import ContractError
+from contracts.limits import FLAG_FILE_DEPTH, FLAG_FILE_VALUES
 from contracts.lookalikes import hidden_in_line
 
-_DEEPEST: Final = 32  # levels; a flag file has six
-_MOST: Final = 100_000  # values, with those that aliases repeat; a large flag file has some hundred
 _TEXT: Final = "tag:yaml.org,2002:str"
 
 
@@ -49,7 +48,7 @@ class YamlFile:
 def read_yaml(text: str, file: str) -> YamlFile:
     """Read one YAML document; raises ContractError, and nothing else, for text that is not one."""
     reader = YAML()
-    reader.Composer, reader.Constructor, reader.max_depth = _Composer, _Constructor, _DEEPEST
+    reader.Composer, reader.Constructor, reader.max_depth = _Composer, _Constructor, FLAG_FILE_DEPTH
     try:
         content = reader.load(text)
     except MaxDepthExceededError as error:
@@ -71,14 +70,14 @@ def read_yaml(text: str, file: str) -> YamlFile:
     if content is None:
         raise ContractError(file, 1, "file", "is empty; write a flag: block")
     if _is_endless(content):
-        raise ContractError(file, 1, "file", f"has more than {_MOST:,} values with its aliases; repeat less")
+        raise ContractError(file, 1, "file", f"has more than {FLAG_FILE_VALUES:,} values with its aliases; repeat less")
     return YamlFile(file, content)
 
 
 def _is_endless(content: Any) -> bool:  # noqa: ANN401 - whatever YAML holds
     """Return whether the content has too many values with those that aliases repeat, or contains itself."""
     found, left = 0, [content]
-    while left and found < _MOST:
+    while left and found < FLAG_FILE_VALUES:
         value = left.pop()
         found += 1
         left += value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()

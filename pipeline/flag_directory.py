@@ -17,10 +17,10 @@ from typing import Final
 
 from contracts.errors import ContractError, SettingsError
 from contracts.flags import Contract, ContractBook, read_contracts
+from contracts.limits import FLAG_FILE_BYTES
 
 log = logging.getLogger(__name__)
 
-_MOST_BYTES: Final = 256 * 1024  # a hundred times a usual flag file; YAML of that size is still read within seconds
 _SUFFIXES: Final = (".yaml", ".yml")
 
 
@@ -136,13 +136,13 @@ def _text(file: Path) -> str | ContractError:
         try:
             if not stat.S_ISREG(os.fstat(handle).st_mode):
                 return ContractError(str(file), 0, "file", "is not a regular file; remove it, or name another")
-            data = os.read(handle, _MOST_BYTES + 1)
+            data = os.read(handle, FLAG_FILE_BYTES + 1)
         finally:
             os.close(handle)
     except OSError as error:
         return ContractError(str(file), 0, "file", f"cannot be read ({_why(error)}); fix it, or remove it")
-    if len(data) > _MOST_BYTES:
-        return ContractError(str(file), 0, "file", f"has more than {_MOST_BYTES // 1024} KiB; name a flag file")
+    if len(data) > FLAG_FILE_BYTES:
+        return ContractError(str(file), 0, "file", f"has more than {FLAG_FILE_BYTES // 1024} KiB; name a flag file")
     try:
         return data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8")
     except UnicodeDecodeError as error:

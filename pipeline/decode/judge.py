@@ -18,6 +18,7 @@ from contracts.columns import KINDS, Kind
 from contracts.dead_letters import TIMESTAMP_HEADER, Refusal, problems_of, refuse
 from contracts.events import Event
 from contracts.flags import Contract, ContractBook, serving
+from contracts.limits import UNIT_ID_LENGTH
 from contracts.records import CutValue, Headers, Record
 from contracts.times import EARLIEST, LATEST, parse_time, record_time
 from contracts.wire_forms import OddField, read_event
@@ -28,7 +29,6 @@ APPENDED: Final = 1
 
 _NAMES: Final = ("flagKey", "experimentKey", "variation", "unitId")
 _LONGEST_NAME: Final = 200  # characters; names from refused records are copied to headers
-_LONGEST_UNIT: Final = 1024
 _PARSED_BYTES: Final = 1 << 20
 
 
@@ -163,7 +163,7 @@ def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
                 break
     flag, variation, unit = body.get("flagKey"), body.get("variation"), body.get("unitId")
     unit = unit if isinstance(unit, str) else (record.key or b"").decode(errors="replace")
-    return RecordNames(_name(flag) or _name(body.get("experimentKey")), _name(variation), unit[:_LONGEST_UNIT] or None)
+    return RecordNames(_name(flag) or _name(body.get("experimentKey")), _name(variation), unit[:UNIT_ID_LENGTH] or None)
 
 
 def _object_in(text: bytes) -> Mapping[str, Any]:

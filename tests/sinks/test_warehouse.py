@@ -82,27 +82,24 @@ def test_a_pattern_reads_all_files(tmp_path):
         (
             f"{HEAD}\n1,06/07/2026,2\n",
             (
-                "'06/07/2026' in the column 'refunded at' of {folder}/refunds.csv may be read as day first or month "
+                "{folder}/refunds.csv:2: '06/07/2026' in the column 'refunded at' may be read as day first or month "
                 "first; save it as 2026-06-07T10:15:30Z"
             ),
         ),
         (
             f'{HEAD}\n1,2026-06-07,"1,234"\n',
             (
-                "'1,234' in the column 'amount' of {folder}/refunds.csv may be read as comma for thousands or comma "
+                "{folder}/refunds.csv:2: '1,234' in the column 'amount' may be read as comma for thousands or comma "
                 "for decimals; save it as 1234.5"
             ),
         ),
         (
             f"{HEAD}\n1,2026-06-07,2\n2,2026-06-07,3 EUR\n",
-            "'3 EUR' in the column 'amount' of {folder}/refunds.csv is not a number; correct it, or save it as 1234.5",
+            "{folder}/refunds.csv:3: '3 EUR' in the column 'amount' is not a number; correct it, or save it as 1234.5",
         ),
         (
             f"{HEAD}\n1,2026-06-07,2\n1,2026-06-07,1,234\n1,2026-06-07,3\n",
-            (
-                "{folder}/refunds.csv cannot be read: it is no CSV, or its lines differ in their number of cells or "
-                "in how they end"
-            ),
+            "{folder}/refunds.csv:3: the row has 4 cells and the header 3; quote cells that contain ','",
         ),
         ("PK\x03\x04", "{folder}/refunds.csv is a workbook; save it as CSV"),
     ],

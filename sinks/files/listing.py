@@ -1,0 +1,170 @@
+"""Finds the data files that a path or pattern stands for, on disk or in a bucket."""
+
+import glob
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final, cast
+from urllib.parse import unquote
+
+from contracts.errors import SettingsError, StorageUnavailable, UnreadableTable
+from sinks.extras import remedy
+from sinks.storage import is_bucket, one_line
+
+if TYPE_CHECKING:
+    from sinks.storage.bucket_files import BucketFiles
+
+_BUCKET: Final = re.compile(r"(?:s3a?|gs|az|abfss?)://[^/]+(?=/.)")
+_TEMPORARY: Final = re.compile(
+    r"(\.|~\$).*|_[^=]*"  # hidden files, Excel's locks, Spark's _temporary and _SUCCESS; _day=1 is a partition
+    r"|.*(\.(te?mp|part|partial|inprogress|crdownload)(\.[\w.-]+)?|\.(crc|bak|swp|_COPYING_)|~)"
+)
+_OTHER_LOGS: Final = {
+    "an Iceberg table": "metadata/*.metadata.json",
+    "a Hudi table": ".hoodie/hoodie.propert*",
+    "the output of Spark Structured Streaming": "_spark_metadata/*",
+}
+"""Folders in which a log says which files count, by a pattern for that log."""
+
+
+@dataclass(frozen=True, slots=True)
+class DataFile:
+    """A file on disk, or in a bucket."""
+
+    name: str
+    bucket: "BucketFiles | None" = None
+
+    @contextmanager
+    def open(self) -> Iterator[BinaryIO]:
+        """Open the file; failures to read it become UnreadableTable."""
+        try:
+            with self.bucket.open(self.name) if self.bucket else Path(self.name).open("rb") as stream:
+                yield cast("BinaryIO", stream)
+        except OSError as error:
+            raise UnreadableTable(f"{self.name} cannot be read: {error.strerror or one_line(error)}") from None
+        except StorageUnavailable as error:
+            raise UnreadableTable(str(error)) from None
+
+    def is_parquet(self) -> bool:
+        if self.bucket is None and not Path(self.name).is_file():  # a pipe can be read only once
+            return False
+        with self.open() as stream:
+            return stream.read(4) == b"PAR1"
+
+
+def find_files(path: str) -> list[DataFile]:
+    """Return the files at a path or pattern, without empty and temporary ones; of a Delta table, the current ones."""
+    bucket = _open_bucket(path) if is_bucket(path) else None
+    try:
+        names = _match(path, bucket)
+    except StorageUnavailable as error:
+        raise UnreadableTable(str(error)) from None
+
+    if not names and _has(path.rstrip("/"), "_delta_log/*", bucket):
+        return find_files(f"{path.rstrip('/')}/**/*.parquet")
+    if not names and bucket is None and Path(path).is_dir():
+        raise UnreadableTable(f"{path} is a directory; name its files, such as {path.rstrip('/')}/*.parquet")
+
+    if names != [path]:
+        names = [name for name in names if not _is_temporary(name, path)]
+        names = _committed(names, bucket)
+    if not names:
+        raise UnreadableTable(f"there is no file {path}, or it is empty")
+    return [DataFile(name, bucket) for name in names]
+
+
+def _match(pattern: str, bucket: "BucketFiles | None") -> list[str]:
+    try:
+        if bucket:
+            return [name for name in bucket.glob(pattern) if bucket.info(name)["size"]]
+        names = [pattern]
+        if not Path(pattern).exists():
+            names = sorted(glob.glob(pattern, recursive=True))  # noqa: PTH207 - the pattern is text
+        return [name for name in names if Path(name).is_file() and Path(name).stat().st_size]
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise UnreadableTable(f"{pattern} cannot be read: {error.strerror}") from None
+
+
+def _has(folder: str, pattern: str, bucket: "BucketFiles | None") -> bool:
+    if bucket is None:
+        folder = glob.escape(folder)
+    elif "*" in folder:
+        return False
+    try:
+        return bool(_match(f"{folder}/{pattern}", bucket))
+    except (StorageUnavailable, UnreadableTable):  # permissions may end at the table's own folder
+        return False
+
+
+def _is_temporary(name: str, pattern: str) -> bool:
+    """Return whether a wildcard matched a writer's work in progress. What the pattern spells out is meant."""
+    named = [step for step in pattern.split("/") if _TEMPORARY.fullmatch(step)]
+    temporary = [step for step in name.split("/") if _TEMPORARY.fullmatch(step)]
+    return len(temporary) > len(named)
+
+
+def _committed(names: Sequence[str], bucket: "BucketFiles | None") -> list[str]:
+    """Return the files that count. Table formats keep replaced files next to the current ones."""
+    places = {name: name if bucket else str(Path(name).absolute()) for name in names}
+    for folder in sorted({folder for place in places.values() for folder in _table_roots(place)}):
+        for kind, log in _OTHER_LOGS.items():
+            if _has(folder, log, bucket):
+                raise UnreadableTable(f"{folder} is {kind}, with files that may not count; export it as plain Parquet")
+        if _has(folder, "_delta_log/*", bucket):
+            inside = {place for place in places.values() if place.startswith(f"{folder}/")}
+            replaced = inside - _delta_files(folder, bucket, inside)
+            places = {name: place for name, place in places.items() if place not in replaced}
+    return [*places]
+
+
+def _table_roots(name: str) -> Iterator[str]:
+    """Yield where the log of a file's table could be: above its partitions, and above a `data` or hash folder."""
+    folder = re.sub(r"(/[^/]*=[^/]*)*/[^/]*$", "", name)
+    yield folder
+    while step := re.search(r"(?<!/)/(data|\d+|\w\w)$", folder):
+        folder = folder[: step.start()]
+        yield folder
+
+
+def _delta_files(folder: str, bucket: "BucketFiles | None", existing: set[str]) -> set[str]:
+    """Return the files of the newest version of a Delta table."""
+    try:
+        from deltalake import DeltaTable  # noqa: PLC0415 - an extra
+        from deltalake.exceptions import DeltaError  # noqa: PLC0415
+    except ModuleNotFoundError:
+        raise UnreadableTable(f"{folder} is a Delta table, which needs an extra; {remedy('delta')}") from None
+
+    try:
+        table = DeltaTable(folder, storage_options={"allow_http": "true"})
+        has_deletions = "deletionVectors" in (table.protocol().reader_features or ())
+        has_mapping = table.metadata().configuration.get("delta.columnMapping.mode", "none") != "none"
+        if has_deletions or has_mapping:
+            problem = "is a Delta table with deletion vectors or column mapping"
+            raise UnreadableTable(f"{folder} {problem}; export it as plain Parquet")
+        paths = table.get_add_actions().column("path").to_pylist()
+    except (DeltaError, OSError) as error:
+        raise UnreadableTable(f"the Delta log of {folder} cannot be read: {one_line(error)}") from None
+
+    current = {f"{folder}/{unquote(path)}" for path in paths}
+    for name in sorted(current - existing):
+        if not _match(name, bucket):
+            raise UnreadableTable(f"the Delta log lists {name}, which is missing; copy the whole table")
+    return current
+
+
+def _open_bucket(path: str) -> "BucketFiles":
+    root = _BUCKET.match(path)
+    if root is None:
+        raise UnreadableTable(f"{path} is not a supported location; name a file, or s3://…, gs://… or az://…")
+    try:
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError:
+        raise UnreadableTable(f"support for buckets is not installed, to read {path}; {remedy('cloud')}") from None
+    try:
+        return BucketFiles(root[0])
+    except SettingsError as error:
+        raise UnreadableTable(str(error).removeprefix("EVIDENCE_LAKE=")) from None

@@ -1,0 +1,231 @@
+"""Reads CSV and Parquet files as tables whose columns can be interpreted as IDs, times and numbers."""
+# ruff: noqa: S608 - SQL is composed of names and texts that `quoted` or `literal` escaped
+
+import glob
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from itertools import islice
+from tempfile import TemporaryDirectory
+from typing import Any, Final, NamedTuple
+
+import duckdb
+import pyarrow as pa
+
+from contracts.errors import UnreadableTable
+from contracts.limits import MESSAGE_LENGTH
+from contracts.text import safe, shortened
+from sinks.files.cells import NUMBER, Meaning, clean
+from sinks.files.delimited import BadRow, Csv, Reject, fold, refuse
+from sinks.files.listing import DataFile
+from sinks.files.text import cite, read_lines
+from sinks.query.sql_text import literal, quoted
+from sinks.storage import parallel
+
+_BATCH: Final = 20_000
+
+
+class Column(NamedTuple):
+    """A column of a sheet."""
+
+    title: str
+    cell: str
+    """Its name in the sheet's SQL."""
+    sql_type: str
+
+
+class Reading(NamedTuple):
+    """A column, and the notation that fits it best."""
+
+    column: Column
+    meaning: Meaning
+    value: str
+    """SQL; NULL where the cell is empty or does not fit."""
+    misfits: int
+
+    def complaint(self, cell: object) -> str:
+        """Say why a cell does not fit."""
+        problem = f"{cite(cell)} in the column {cite(self.column.title)} is not {self.meaning.noun}"
+        return f"{problem}; correct it, or save it as {self.meaning.example}"
+
+
+@dataclass(frozen=True, slots=True)
+class Sheet:
+    """A CSV file, or Parquet files with one schema. Besides its columns, `rows` has `file` and `line`."""
+
+    connection: duckdb.DuckDBPyConnection
+    name: str
+    rows: str
+    columns: Sequence[Column]
+    may_group_with_dots: bool = False
+
+    def column(self, title: str) -> Column:
+        return self.columns[find_column(self.name, title, [column.title for column in self.columns])]
+
+    def select(self, columns: str, clauses: str = "") -> list[tuple[Any, ...]]:
+        """Return the rows of a small query."""
+        with _explained(self.name):
+            return [*self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").fetchall()]
+
+    def batches(self, columns: str, clauses: str = "") -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a query of any size."""
+        with _explained(self.name):
+            yield from self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").to_arrow_reader(_BATCH)
+
+    def interpret(self, column: Column, meaning: Meaning) -> Reading:
+        """Choose the notation that fits most cells. Raises UnreadableTable if two fit as well and disagree."""
+        notations = meaning.notations(column.cell, column.sql_type)
+        if not notations:
+            found = shortened(column.sql_type, MESSAGE_LENGTH)
+            raise UnreadableTable(f"{self.name} has {found} in the column {cite(column.title)}, not {meaning.noun}")
+
+        standard, *others = notations
+        misfits = {standard: self._count_misfits(column, notations[standard])}
+        is_doubtful = meaning is NUMBER and self.may_group_with_dots
+        if misfits[standard] or is_doubtful:
+            misfits |= {name: self._count_misfits(column, notations[name]) for name in others}
+
+        best, *rivals = (name for name, count in misfits.items() if count == min(misfits.values()))
+        if best != standard or is_doubtful:
+            for rival in rivals:
+                self._check_agreement(column, meaning, {best: notations[best], rival: notations[rival]})
+        return Reading(column, meaning, notations[best], misfits[best])
+
+    def read(self, title: str, meaning: Meaning) -> Reading:
+        """Interpret a column of which every cell must fit."""
+        reading = self.interpret(self.column(title), meaning)
+        if reading.misfits:
+            cell = reading.column.cell
+            [(file, line, text)] = self._first(cell, f"{cell} IS NOT NULL AND {reading.value} IS NULL")
+            refuse(BadRow(file, line, reading.complaint(text)))
+        return reading
+
+    def _count_misfits(self, column: Column, value: str) -> int:
+        [(count,)] = self.select(f"count({column.cell}) - count({value})")
+        return int(count)
+
+    def _check_agreement(self, column: Column, meaning: Meaning, notations: Mapping[str, str]) -> None:
+        for file, line, text in self._first(column.cell, " <> ".join(notations.values())):
+            problem = f"{cite(text)} in the column {cite(column.title)} may be read as {' or '.join(notations)}"
+            refuse(BadRow(file, line, f"{problem}; save it as {meaning.example}"))
+
+    def _first(self, cell: str, condition: str) -> list[tuple[Any, ...]]:
+        return self.select(f"file, line, {cell}::VARCHAR", f"WHERE {condition} ORDER BY file, line LIMIT 1")
+
+
+@contextmanager
+def open_sheets(
+    files: Sequence[DataFile], titles: Collection[str], *, keep_others: bool = False, reject: Reject = refuse
+) -> Iterator[list[Sheet]]:
+    """Open files that must have columns with these titles. Their other columns are only read on request."""
+    is_parquet = dict(zip(files, parallel(DataFile.is_parquet, files), strict=True))
+    parquet = [file for file in files if is_parquet[file]]
+    texts = [file for file in files if not is_parquet[file]]
+
+    with TemporaryDirectory(prefix="evidence-") as spill:
+        config = {"autoinstall_known_extensions": False, "temp_directory": spill}
+        with closing(duckdb.connect(config=config)) as connection:
+            connection.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
+            if files[0].bucket:
+                connection.register_filesystem(files[0].bucket)
+
+            sheets = [*_open_parquet(connection, parquet)]
+            for number, file in enumerate(texts):
+                with closing(read_lines(file)) as lines, _explained(file.name):
+                    text = Csv(file.name, lines, titles)
+                    if not text.header:
+                        continue
+                    places = {find_column(file.name, title, text.header) for title in titles}
+                    if keep_others:
+                        places.update(range(len(text.header)))
+                    sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(places), reject))
+            yield sheets
+
+
+def find_column(file: str, title: str, header: Sequence[str]) -> int:
+    """Return the index of a column; capitals and surrounding spaces matter only if two columns differ in them."""
+    exact = [index for index, name in enumerate(header) if name == title]
+    places = exact or [index for index, name in enumerate(header) if fold(name) == fold(title)]
+    if len(places) > 1:
+        raise UnreadableTable(f"{file} has {len(places)} columns named {cite(title)}; rename all but one")
+    if not places:
+        names = shortened(safe(", ".join(header)), MESSAGE_LENGTH)
+        raise UnreadableTable(f"{file} has no column {cite(title)}; it has: {names}")
+    return places[0]
+
+
+def _load_csv(
+    connection: duckdb.DuckDBPyConnection, table: str, text: Csv, places: Sequence[int], reject: Reject
+) -> Sheet:
+    columns = [Column(text.header[place].strip(), f"c{place}", "VARCHAR") for place in places]
+    names = [column.cell for column in columns]
+    connection.execute(f"CREATE TABLE {table} (line BIGINT, {', '.join(f'{name} VARCHAR' for name in names)})")
+
+    rows = text.rows(reject)
+    while batch := [*islice(rows, _BATCH)]:
+        lines = [line for line, _ in batch]
+        arrays = [pa.array([cells[place] for _, cells in batch], pa.string()) for place in places]
+        connection.register("batch", pa.table([lines, *arrays], names=["line", *names]))
+        connection.execute(f"INSERT INTO {table} SELECT line, {', '.join(map(clean, names))} FROM batch")
+
+    source = f"(SELECT {literal(text.file)} AS file, * FROM {table})"
+    return Sheet(connection, text.file, source, columns, text.may_group_with_dots)
+
+
+def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile]) -> Iterator[Sheet]:
+    """Yield a sheet for each schema, so that no type is coerced and a missing column is not read as empty."""
+    if not files:
+        return
+    with _explained("a Parquet file"):
+        groups = connection.sql(f"""
+            SELECT list(file_name ORDER BY file_name) AS names FROM (
+                SELECT file_name, list_sort(list((name, type, converted_type, logical_type, scale))) AS fields
+                FROM parquet_schema({_listed([file.name for file in files])}) GROUP BY file_name
+            ) GROUP BY fields ORDER BY names""").fetchall()
+
+    for (names,) in groups:
+        with _explained(names[0]):
+            source = f"read_parquet({_listed(names)}, filename = 'evidence file')"
+            relation = connection.sql(f'SELECT * EXCLUDE ("evidence file") FROM {source}')
+
+        columns = []
+        cells = ['"evidence file" AS file', "file_row_number + 1 AS line"]
+        for place, (title, stored_type) in enumerate(zip(relation.columns, relation.types, strict=True)):
+            cell, sql_type = _parquet_cell(f"stored.{quoted(title)}", str(stored_type))
+            columns.append(Column(title, f"c{place}", sql_type))
+            cells.append(f"{cell} AS c{place}")
+
+        sheet = Sheet(connection, names[0], f"(SELECT {', '.join(cells)} FROM {source} AS stored)", columns)
+        if sheet.select("line", "LIMIT 1"):  # writers give files without rows any schema
+            yield sheet
+
+
+def _parquet_cell(column: str, sql_type: str) -> tuple[str, str]:
+    """Return a cell with NULL for no value, and its type."""
+    match sql_type:
+        case "BLOB":
+            return clean(f"decode({column})"), "VARCHAR"
+        case "VARCHAR" | '"NULL"':
+            return clean(f"{column}::VARCHAR"), "VARCHAR"
+        case "FLOAT" | "DOUBLE":
+            return f"CASE WHEN NOT isnan({column}) THEN {column} END", sql_type
+        case _:
+            return column, sql_type
+
+
+def _listed(names: Sequence[str]) -> str:
+    """Return file names as a list in SQL, escaped so that none is a pattern."""
+    escaped = (name if "://" in name else glob.escape(name) for name in names)
+    return f"[{', '.join(map(literal, escaped))}]"
+
+
+@contextmanager
+def _explained(file: str) -> Iterator[None]:
+    try:
+        yield
+    except (duckdb.Error, OSError) as error:
+        lines = str(error).partition("\nLINE ")[0].strip().splitlines()
+        cause = lines[0]
+        if cause.startswith("Traceback"):  # raised by a bucket
+            cause = lines[-1].partition(": ")[2]
+        raise UnreadableTable(f"{file} cannot be read: {shortened(safe(cause), MESSAGE_LENGTH)}") from None
