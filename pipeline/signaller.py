@@ -2,6 +2,8 @@
 
 A signal, and later its end, is first created in the lake, then published, then marked as published. Any worker
 publishes it again if the mark is missing after a while: then its writer has died, or no broker accepted it.
+
+Publishing, window rules and segment rules each run in a thread of their own, so that slow work never delays fast work.
 """
 
 import asyncio
@@ -9,10 +11,13 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
 
+from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
 from pipeline.clock import Clock
@@ -20,10 +25,13 @@ from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from pipeline.write.producer import OutgoingRecord, deliver
 from signals.evaluator import Evaluator
+from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
+from signals.segment_evaluator import SegmentEvaluator
 from signals.severe_issue import severe_issues
 from signals.signal import Scope, Signal
-from signals.store import QUIET, SignalStore
+from signals.store import SignalStore
 from signals.windows import STEP
+from sinks.query.snapshot import active_flags
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -31,13 +39,30 @@ log = logging.getLogger(__name__)
 INTERVAL: Final = STEP
 """Between looks at the rules, in µs."""
 
-_SHARE: Final = 20
-"""The rules take at most one part in so many of a CPU: judging waits longer after it took long."""
+_LONGEST_INTERVAL: Final = MINUTE
+"""Window rules are evaluated at least this often, whatever they cost."""
+
+_PAUSE_FACTOR: Final = 25
+"""Each kind of rule pauses for this many times the CPU time that it took, which limits it to 4% of a core."""
 
 _ACK_TIMEOUT_S: Final = 10.0
 """How long to wait for brokers to accept signals."""
 
 _ANY_PARTITION: Final = -1
+
+
+@dataclass(slots=True)
+class _Lane:
+    """Work that runs in a thread, one turn at a time."""
+
+    task: asyncio.Task[None] | None = None
+    due_at: int = 0
+    """Monotonic µs."""
+
+    def start(self, work: Callable[[], None], mono: int) -> None:
+        """Start a turn if it is due and the last one has ended."""
+        if mono >= self.due_at and (self.task is None or self.task.done()):
+            self.task = asyncio.ensure_future(asyncio.to_thread(work))
 
 
 class Signaller:
@@ -56,16 +81,24 @@ class Signaller:
         self._settings = settings
         self._clock = clock
         self._on_change = on_change
+        self._storage = storage
         self._store = SignalStore(storage)
         self._evaluator = Evaluator(
             storage,
             self._store,
             topics=lambda: topic_offsets(settings),
-            units=lambda detector: detector.units(settings.lake),
             clock=clock.now,
             out_of_orderness=settings.out_of_orderness,
             is_backfill=is_backfill,
         )
+        self._segments = SegmentEvaluator(
+            storage,
+            self._store,
+            units=lambda detector: detector.units(settings.lake),
+            active=partial(active_flags, storage),
+        )
+        self._waiting = deque[Contract]()
+        """Flags whose segment rules are due."""
         self._contracts: Sequence[Contract] = ()
         self._is_needed = False
         """Whether there are rules to judge, or signals that may have ended."""
@@ -74,10 +107,16 @@ class Signaller:
         self._raised = deque[Signal]()  # and not sent yet
         self._unsent: dict[tuple[str, int | None], Signal] = {}
         """Signals that were not published at the last look. Their workers normally publish them before the next one."""
-        self._running: asyncio.Task[None] | None = None
-        self._due_at = 0
+        self._publishing = _Lane()
+        self._window_rules = _Lane()
+        self._segment_rules = _Lane()
         self._has_judged = False
         """Until then, judging reads the events of hours, which it does once."""
+        self._checks_unsent = False
+        """Whether the next publishing also looks for what other workers have left unpublished."""
+        self._judging_since: dict[str, int] = {}
+        """By flag: since when this worker is responsible for its rules, in µs."""
+        self._recorded_at = 0
 
     def use(self, book: ContractBook) -> None:
         """Judge the rules of these flags from now on."""
@@ -101,36 +140,93 @@ class Signaller:
             self._reported[signal.scope] = max(signal.time, self._reported.get(signal.scope, 0))
 
     def _is_unknown(self, issue: Signal) -> bool:
-        """Return whether an issue may be the first of its harm: signals only end after a quiet time."""
-        return issue.time - self._reported.get(issue.scope, 0) > QUIET
+        """Return whether an issue may be the first of its harm: a restart takes over a minute to recognise."""
+        return issue.time - self._reported.get(issue.scope, 0) > MINUTE
 
     def start_due(self, *, judges: bool) -> None:
-        """Publish and judge what is due, in a thread; `judges` is whether this worker judges the rules."""
-        if self._running is not None and not self._running.done():
-            return
-        is_due = judges and self._is_needed and self._clock.mono() >= self._due_at
-        if self._raised or is_due:
-            self._running = asyncio.ensure_future(asyncio.to_thread(self._work, judges=is_due))
+        """Publish and judge what is due, in threads; `judges` is whether this worker judges the rules."""
+        mono = self._clock.mono()
+        if self._raised or self._checks_unsent:
+            self._publishing.start(partial(self._tried, self._publish), mono)
+        if not judges:
+            self._judging_since.clear()
+        elif self._is_needed:
+            for contract in self._contracts:
+                self._judging_since.setdefault(contract.flag_key, self._clock.now())
+            self._window_rules.start(self._judge_windows, mono)
+            if self._evaluator.read_through is not None:
+                self._segment_rules.start(self._judge_segments, mono)
 
     async def finish(self, *, judges: bool) -> None:
-        """Wait for running work, then publish and judge for the last time."""
-        if self._running is not None:
-            await self._running
-        if self._raised or (judges and self._is_needed):
-            await asyncio.to_thread(self._work, judges=judges and self._is_needed)
+        """Wait for running work, then judge and publish for the last time."""
+        for lane in (self._window_rules, self._segment_rules, self._publishing):
+            if lane.task is not None:
+                await lane.task
+        if judges and self._is_needed:
+            await asyncio.to_thread(self._judge_all)
+        await asyncio.to_thread(self._tried, self._publish)
 
-    def _work(self, *, judges: bool) -> None:
-        """Judge and publish. Errors are logged and the work is repeated later: rules never stop the pipeline."""
-        began, spent = self._clock.mono(), time.thread_time_ns()
-        if judges:
-            self._tried(lambda: self._note(self._evaluator.evaluate(self._contracts)))
-        self._tried(lambda: self._publish(with_abandoned=judges))
-        if judges:
-            pause = _SHARE * (time.thread_time_ns() - spent) // 1_000 if self._has_judged else 0
-            self._due_at, self._has_judged = began + max(INTERVAL, pause), True
+    def lags(self) -> dict[tuple[str, Rules], int]:
+        """Return how far the rules that this worker judges are behind the clock, by flag and kind, in µs."""
+        now = self._clock.now()
+        return {
+            (each.flag, each.rules): now - (each.evaluated_through or self._judging_since[each.flag])
+            for each in self._progress()
+            if each.flag in self._judging_since
+        }
+
+    def _progress(self) -> list[RuleProgress]:
+        evaluated = {"window": self._evaluator.evaluated, "segment": self._segments.evaluated}
+        return [
+            RuleProgress(contract.flag_key, rules, evaluated[rules].get(contract.flag_key))
+            for contract in self._contracts
+            for rules in kinds_of_rules(contract)
+        ]
+
+    def _record_progress(self) -> None:
+        if self._evaluator.read_through is not None and self._contracts:
+            self._recorded_at = max(self._clock.now(), self._recorded_at + 1)  # it names the record
+            write_progress(self._storage, self._progress(), self._recorded_at)
+
+    def _judge_windows(self) -> None:
+        began = self._clock.mono()
+        spent = time.thread_time_ns()
+        self._tried(lambda: self._note(self._evaluator.evaluate(self._contracts)))
+        self._checks_unsent = True
+        if self._clock.now() - self._recorded_at >= MINUTE:
+            self._tried(self._record_progress)
+
+        pause = _pause_since(spent) if self._has_judged else 0
+        self._window_rules.due_at = began + min(max(INTERVAL, pause), _LONGEST_INTERVAL)
+        self._has_judged = True
+
+    def _judge_segments(self) -> None:
+        """Judge the segment rules of the next flag. One that fails is due again after all others."""
+        spent = time.thread_time_ns()
+        if not self._waiting:
+            self._tried(self._queue_segments)
+        if self._waiting and (contract := self._waiting.popleft()) in self._contracts:
+            self._tried(lambda: self._note(self._segments.evaluate(contract, self._evaluator.read_through or 0)))
+        least_pause = 0 if self._waiting else INTERVAL
+        self._segment_rules.due_at = self._clock.mono() + max(_pause_since(spent), least_pause)
+
+    def _queue_segments(self) -> None:
+        until = self._evaluator.read_through
+        if until is not None and (due := self._segments.due(self._contracts, until)):
+            self._waiting.extend(self._segments.without_idle(due, until))
+
+    def _judge_all(self) -> None:
+        """Judge everything that is due, without pauses."""
+        self._judge_windows()
+        self._waiting.clear()
+        self._tried(self._queue_segments)
+        while self._waiting:
+            self._judge_segments()
+        self._tried(self._record_progress)
 
     @staticmethod
     def _tried(work: Callable[[], None]) -> None:
+        """Log errors, and leave the work to a later turn: rules never stop the pipeline."""
         try:
             work()
         except (EvidenceError, FileNotFoundError) as error:
@@ -147,11 +243,12 @@ class Signaller:
             self._on_change(signal)
             self._raised.append(signal)
 
-    def _publish(self, *, with_abandoned: bool) -> None:
+    def _publish(self) -> None:
         """Publish what this worker has raised or ended, and what others have left unpublished since the last look."""
         signals = [self._raised.popleft() for _ in range(len(self._raised))]
         ended = {signal.id for signal in signals if signal.ended is not None}
-        if with_abandoned:
+        if self._checks_unsent or ended:
+            self._checks_unsent = False
             known = self._store.all()
             for signal in known:  # the worker that raised one may have died before the next scrape
                 self._on_change(signal)
@@ -171,3 +268,8 @@ class Signaller:
                 self._store.mark_sent(signal)
         if problem:
             log.error("rollback signals are sent again later: %s: %s; run: evidence topics check", topic, problem)
+
+
+def _pause_since(thread_time_ns: int) -> int:
+    """Return the pause in µs that makes up for this thread's CPU time since then."""
+    return _PAUSE_FACTOR * (time.thread_time_ns() - thread_time_ns) // 1_000

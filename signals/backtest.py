@@ -13,14 +13,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import MINUTE
-from contracts.errors import EvidenceError
-from contracts.flags import Contract, load_contract
+from contracts.flags import Contract
 from contracts.times import format_time
 from signals.detector import WATCHED, Detector, Stretch, Watch
 from signals.segment_harm import SegmentHarm
 from signals.store import SignalStore
 from signals.windows import STEP, Floats, Sightings, together
+from sinks.committing.lineage import read_lake
 from sinks.formats.arrays import Integers
+from sinks.query.snapshot import take_snapshot
 from sinks.storage import open_storage
 from sinks.views import connect, explained
 
@@ -49,16 +50,10 @@ class History:
 
 
 def latest_contract(lake: str | Path, flag_key: str) -> Contract:
-    """Return the contract of the flag that was used last. Raises EvidenceError if the lake has none."""
-    with closing(connect(lake)) as connection:
-        contracts = connection.sql(
-            "SELECT flag_key, text FROM contracts ORDER BY last_used DESC NULLS LAST, epoch DESC"
-        ).fetchall()
-    text = next((text for key, text in contracts if key == flag_key), None)
-    if text is None:
-        keys = sorted({key for key, _ in contracts})
-        raise EvidenceError(f"the lake has no flag {flag_key}; it has: {', '.join(keys) or 'none'}")
-    return load_contract(text, f"{flag_key}.yaml")
+    """Return the newest contract of a flag in the lake. Raises UnknownFlag, and LakeError if there is no lake."""
+    storage = open_storage(str(lake))
+    read_lake(storage)
+    return take_snapshot(storage, flag_key).contracts[-1]
 
 
 def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: str, since: int, until: int) -> History:
@@ -69,7 +64,7 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     columns = ", ".join(f'"{name}"' for name in WATCHED if name != "record_time")  # all have arrived by now
     parts: dict[str, list[Sightings]] = {detector.name: [] for detector in detectors}
     first, last, events = until, since, 0
-    with closing(connect(lake)) as connection:
+    with closing(connect(lake, flag=detectors[0].contract.flag_key, flag_views=False)) as connection:
         found = connection.sql(
             f"SELECT {columns}, NULL::TIMESTAMPTZ AS record_time FROM all_events "  # noqa: S608 - our own columns
             "WHERE flag_key = ? AND event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)",

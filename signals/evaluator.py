@@ -1,14 +1,16 @@
-"""Judges the rules on the events that all workers have written to the lake: raises signals, and ends them.
+"""Judges window rules on the events that all workers have written to the lake: raises signals, and ends them.
 
 One worker does it, the owner of partition 0, but several may: the result depends only on the events. A window is judged
 once all partitions are read up to its end, and a signal is created once. So the death of a worker changes nothing.
 """
 
+import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from contracts.durations import DAY, HOUR
+from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from signals.detector import Detector, Stretch
@@ -16,7 +18,7 @@ from signals.detectors import detectors_of
 from signals.missing_telemetry import MissingTelemetry
 from signals.rates import LATEST, MetricBound
 from signals.recent import RecentEvents
-from signals.segment_harm import LOOK, SegmentHarm
+from signals.segment_harm import SegmentHarm
 from signals.signal import Signal
 from signals.spans import SLOWLY
 from signals.store import SignalStore
@@ -24,6 +26,8 @@ from signals.windows import STEP, Sightings
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
 
 _SLACK: Final = 10_000_000
 """How long windows wait for late events before they are judged, in µs."""
@@ -50,29 +54,29 @@ class Evaluator:
         signals: SignalStore,
         *,
         topics: Callable[[], Mapping[str, TopicOffsets]],
-        units: Callable[[SegmentHarm], Sightings],
         clock: Callable[[], int],
         out_of_orderness: int,
         is_backfill: bool = False,
     ) -> None:
         """Judge nothing yet.
 
-        `topics` returns the state of the three topics, `units` those that a rule about segments compares, and `clock`
-        wall-clock µs; `out_of_orderness` is the setting. In a backfill, the end of the topics is not missing telemetry:
-        windows after the newest event are left to the next worker.
+        `topics` returns the state of the three topics, and `clock` wall-clock µs; `out_of_orderness` is the setting. In
+        a backfill, the end of the topics is not missing telemetry: windows after the newest event are left to the next
+        worker.
         """
         self._storage = storage
         self._signals = signals
         self._topics = topics
-        self._units = units
         self._clock = clock
         self._out_of_orderness = out_of_orderness
         self._is_backfill = is_backfill
         self._progress = Progress(out_of_orderness)
         self._recent = RecentEvents(storage)
         self._manifests = list[Manifest]()
-        self._looked: dict[Detector[Any], int] = {}
-        """Up to when the segments of each rule were compared."""
+        self.read_through: int | None = None
+        """The event time up to which all partitions were read at the last evaluation, in µs."""
+        self.evaluated: dict[str, int] = {}
+        """By flag: the event time up to which its window rules were evaluated, in µs."""
         if signals.judged() is None and not lineages(storage):
             signals.judge(0)  # a new lake is judged from its first event on
 
@@ -103,36 +107,46 @@ class Evaluator:
         yield from self._abandoned(detectors, until)
         judged = self._signals.judged()
         since = max(until - _FIRST if judged is None else judged, now - _LONGEST)
+        window_rules = [detector for detector in detectors if not isinstance(detector, SegmentHarm)]
+        failed: set[str] = set()
         for start in range(since, until, _SLICE):
-            yield from self._judged(detectors, start, min(start + _SLICE, until))
-        yield from self._compared(detectors, until // LOOK * LOOK)
+            yield from self._judge_windows(window_rules, start, min(start + _SLICE, until), failed)
+        self.read_through = until
+        self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed}
         if judged is None or until >= judged + SLOWLY:  # windows after it are judged again, with late events
             self._signals.judge(until // SLOWLY * SLOWLY)
 
-    def _judged(self, detectors: Sequence[Detector[Any]], since: int, until: int) -> Iterator[Signal]:
-        """Yield the changes in the windows that end after `since` and not after `until`."""
+    def _judge_windows(
+        self, detectors: Sequence[Detector[Any]], since: int, until: int, failed: set[str]
+    ) -> Iterator[Signal]:
+        """Yield the changes in the windows that end after `since` and not after `until`.
+
+        A bug in one rule does not stop the others; its flag is added to `failed`.
+        """
         events = self._recent.read(self._manifests, detectors, since - LATEST)
         for detector, seen in events.items():
             late = detector.lateness(seen, until) if isinstance(detector, MetricBound) else 0
-            yield from self._changes(detector, seen, since - late, until - late)
-
-    def _compared(self, detectors: Sequence[Detector[Any]], until: int) -> Iterator[Signal]:
-        """Yield the changes in segments, once an hour, on what is known of all units by then."""
-        for detector in detectors:
-            if isinstance(detector, SegmentHarm) and until > self._looked.get(detector, 0):
-                yield from self._changes(detector, self._units(detector), until - LOOK, until)
-                self._looked[detector] = until
+            try:
+                yield from self._changes(detector, seen, since - late, until - late)
+            except (EvidenceError, FileNotFoundError):
+                raise
+            except Exception:
+                log.exception("the rule %s of %s cannot be evaluated", detector.name, detector.contract.flag_key)
+                failed.add(detector.contract.flag_key)
 
     def _changes(self, detector: Detector[Any], seen: Sightings, since: int, until: int) -> Iterator[Signal]:
         """Raise the signals of a rule, with their evidence, and end them; yield what no other worker has done."""
         flag_key = detector.contract.flag_key
+        known = self._signals.newest(flag_key, detector.name)
+        if not (seen.time < until).any() and all(signal.ended is not None for signal in known.values()):
+            return  # nothing can begin or end
         stretch = Stretch(since, until, one_in=self._recent.one_in[flag_key])
-        for signal in detector.episodes(seen, stretch, self._signals.newest(flag_key, detector.name)):
+        for signal in detector.episodes(seen, stretch, known):
             if signal.ended is not None:
                 if self._signals.end(signal):
                     yield signal
                 continue
-            offsets = () if signal.segment else self._recent.offsets(self._manifests, signal, detector.reads)
+            offsets = self._recent.offsets(self._manifests, signal, detector.reads)
             full = signal.model_copy(update={"evidence": signal.evidence.model_copy(update={"offsets": offsets})})
             if self._signals.add(full):
                 yield full

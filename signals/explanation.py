@@ -62,7 +62,7 @@ def _of_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[
     traces: list[tuple[str, str]] = []
     if affected := detector.affected(signal):
         query = traces_query(signal, *affected)
-        with reading(lake, lambda connection: connection.sql(query).fetchall()) as rows:
+        with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
             traces = rows
     return {
         "rule": backtest([detector], history)["rules"][0] if history.events else None,

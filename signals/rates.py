@@ -31,6 +31,7 @@ from signals.detector import (
     length_of,
     reading_of,
 )
+from signals.rollbacks import is_rolled_back
 from signals.signal import Signal
 from signals.spans import SLOWLY, Look, Rates, judged, means, shares, spans
 from signals.windows import STEP, Floats, Sightings, by_unit, each_once, together, without_outliers
@@ -100,6 +101,7 @@ class RateDetector(Detector[_Rule]):
         if not len(windows):
             return
         lengths = spans(self.rule.window, is_brief=not any(windows % SLOWLY == 0))
+        traffic = seen
         seen = seen.at(seen.time >= windows[0] - STEP - lengths[-1] - self.rule.window)
         if stretch.after:
             seen = self._without_harm(seen, [stretch.after.get(self.scope(name), 0) for name in names])
@@ -117,7 +119,7 @@ class RateDetector(Detector[_Rule]):
                 until=windows,
                 closeness=rates.closeness[place],
                 numbers={name: of[place] for name, of in numbers.items()},
-                is_over=partial(rates.is_over, place),
+                is_over=partial(_is_over, rates, traffic, place),
             )
 
     def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
@@ -323,6 +325,10 @@ class MetricBound(RateDetector[MetricRule]):
 def is_set(column: pa.ChunkedArray) -> Booleans:
     """Return a column of booleans, with false for null."""
     return np.asarray(pc.fill_null(column, fill_value=False))
+
+
+def _is_over(rates: Rates, traffic: Sightings, variation: int, signal: Signal) -> Booleans:
+    return rates.is_over(variation, signal) | is_rolled_back(traffic, variation, rates.windows)
 
 
 def _figures(signal: Signal) -> tuple[str, str, str, str]:

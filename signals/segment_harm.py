@@ -5,10 +5,11 @@ Unlike other rules, these compare what is known of all units so far, once an hou
 
 import math
 from collections.abc import Iterator
-from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final, TypeVar
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -20,13 +21,14 @@ from contracts.flags import Metric, load_contract
 from contracts.lookalikes import most_alike
 from contracts.times import format_time
 from signals.detector import Detector, Scale, Stretch, Watch, by_variation, reading_of
+from signals.rollbacks import restarts
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, together
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.flag_views import view_name
 from sinks.query.sql_text import literal, quoted
 from sinks.query.unit_views import aggregated, as_counted, units_query
-from sinks.views import connect
+from sinks.views import reading
 
 LOOK: Final = HOUR
 """µs between two looks. Each has all units that came before it."""
@@ -85,27 +87,31 @@ class SegmentHarm(Detector[SegmentRule]):
 
         The variation, in which a unit was first, stands for the segment, too: it is the place of the segment in the
         rule times the number of variations, plus the variation. `version` is that of the contract in the lake whose
-        epoch counts. Raises what `connect` raises, and DuckDB's errors.
+        epoch counts. Raises what `reading` raises.
         """
-        names, segments = sorted(self.contract.variations), self.rule.segments
-        with closing(connect(lake)) as connection:
-            connection.execute("SET threads = 1")
-            rows = connection.execute(
-                "SELECT contract_version, epoch, text FROM source.contracts WHERE flag_key = ? ORDER BY rowid",
-                [self.contract.flag_key],
-            ).fetchall()
-            epoch = {version: epoch for version, epoch, _ in rows}.get(version or self.contract.version)
-            if epoch is None or self.contract.control is None:
-                return together([])
-            versions = [load_contract(text, self.contract.file) for *_, text in rows]
-            units = units_query(self.contract.flag_key, versions, {"value": self.metric}, so_far=True)
-            asked = {"attribute": self.rule.attribute, "epoch": epoch, "segments": [*segments]}
-            found = connection.sql(_READ.format(units=units), params=asked).to_arrow_table()
+        read = partial(self._read_units, version or self.contract.version)
+        with reading(lake, read, flag=self.contract.flag_key, flag_views=False) as found:
+            return together([]) if found is None else self._as_series(found)
+
+    def _read_units(self, version: str, connection: duckdb.DuckDBPyConnection) -> pa.Table | None:
+        connection.execute("SET threads = 1; SET memory_limit = '1GB'")  # it runs beside a worker
+        rows = connection.sql("SELECT contract_version, epoch, text FROM source.contracts ORDER BY rowid").fetchall()
+        epoch = {known: epoch for known, epoch, _ in rows}.get(version)
+        if epoch is None or self.contract.control is None:
+            return None
+        versions = [load_contract(text, self.contract.file) for *_, text in rows]
+        units = units_query(self.contract.flag_key, versions, {"value": self.metric}, so_far=True)
+        asked = {"attribute": self.rule.attribute, "epoch": epoch, "segments": [*self.rule.segments]}
+        return connection.sql(_READ.format(units=units), params=asked).to_arrow_table()
+
+    def _as_series(self, found: pa.Table) -> Sightings:
+        names = sorted(self.contract.variations)
+        segments = self.rule.segments
         segment = Coded.of(found["segment"]).numbers(segments.index)
         variation = Coded.of(found["variation"]).numbers(lambda name: names.index(name) if name in names else -1)
         series = np.where(variation < 0, -1, segment * len(names) + variation)
         time, value = (found[name].to_numpy() for name in ("time", "value"))
-        return Sightings(time, np.zeros_like(time), series, value)
+        return Sightings(time, np.arange(len(time)), series, value)
 
     def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
         """Yield the looks at each segment: each variation against control, with all units that came before.
@@ -233,7 +239,7 @@ class _Pair:
         return {name: np.concatenate([each[name] for each in found]) for name in found[0]}
 
     def is_over(self, signal: Signal) -> Booleans:
-        """Return at which looks nobody is assigned any more, or units since the signal have surely less harm."""
+        """Return at which looks the variation is rolled back or was restarted, or its harm has clearly fallen."""
         numbers, is_healed = signal.evidence.numbers, np.zeros(len(self.looks), np.bool_)
         allowed = self.detector.rule.worse_by
         harm = max(abs(numbers["control"] - numbers["value"]), allowed)
@@ -243,7 +249,9 @@ class _Pair:
         own = self.units.at(self.units.variation == self.variation)
         hour, day = (_came(own, self.looks, span) for span in (LOOK, DAY))
         is_gone: Booleans = (day == 0) | ((hour == 0) & (day * LOOK >= _EXPECTED * DAY))
-        return is_healed | is_gone
+        since = max(signal.time, int(self.looks[0]) - 2 * LOOK)
+        restarted = restarts(self.units, self.variation, since, int(self.looks[-1]))
+        return is_healed | is_gone | np.isin(self.looks, -(-restarted // LOOK) * LOOK)
 
 
 def _arms(units: Sightings, metric: Metric, looks: Integers) -> Iterator[Arm]:

@@ -2,19 +2,22 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
 from contracts.lookalikes import most_alike
 from signals.detector import Detector, Scale, Stretch, Watch, events_of, published_at
+from signals.rollbacks import REACH, restarts
 from signals.signal import OffsetRange, Signal
 from signals.store import QUIET
-from signals.windows import STEP, Floats, Sightings, counted
+from signals.windows import STEP, Floats, Sightings, counted, together
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
 from sinks.query.sql_text import literal
 
@@ -44,7 +47,7 @@ class SevereIssue(Detector[GuardrailRule]):
     """Fires for each variation at the first report."""
 
     kind = "severe_issue"
-    reach = QUIET + STEP
+    reach = QUIET + REACH
 
     def is_reported(self, events: pa.Table) -> Booleans:
         """Return which events report an issue of the rule: neither information, nor a value that stands for no.
@@ -61,16 +64,21 @@ class SevereIssue(Detector[GuardrailRule]):
         return found & is_wrong
 
     def sightings(self, events: pa.Table) -> Sightings:
-        events = events.filter(pa.array(self.is_reported(events)))
-        return self.as_sightings(
-            events, time=published_at(events)
-        )  # people may confirm an issue days after it happened
+        """Return the reports with the value 1, and the exposures, which show a restart, with the value 0."""
+        reports = events.filter(pa.array(self.is_reported(events)))
+        reported = self.as_sightings(reports, time=published_at(reports))  # people may confirm an issue days later
+        reported = replace(reported, unit=np.zeros_like(reported.unit))  # so that every sample of units has them
+        exposures = events.select(["event_time", "unit_id", "variation"]).filter(pc.equal(events["kind"], "exposure"))
+        return together([reported, self.as_sightings(exposures, np.zeros(len(exposures)))])
 
     def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
-        windows, names = stretch.ends(), sorted(self.contract.variations)
-        reports, lately = (counted(seen, seen.time + span, None, len(names), windows) for span in (STEP, QUIET))
+        windows = stretch.ends()
+        names = sorted(self.contract.variations)
+        reported = seen.at(seen.value > 0)
+        reports = counted(reported, reported.time + STEP, None, len(names), windows)
+        lately = counted(reported, reported.time + QUIET, None, len(names), windows)
         for place, name in enumerate(names):
-            is_over = partial(_is_quiet, lately[place], windows)
+            is_over = partial(_is_over, seen, place, lately[place], windows)
             yield Watch(self, name, windows - STEP, windows, reports[place], {"events": reports[place]}, is_over)
 
     def misfits(self, events: pa.Table, units: int) -> Iterator[str]:  # noqa: ARG002
@@ -141,5 +149,12 @@ def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch
                         yield detector.reported(found.slice(row, 1), partition)
 
 
-def _is_quiet(lately: Floats, windows: Integers, signal: Signal) -> Booleans:
-    return (lately == 0) & (windows > signal.time + QUIET)  # type: ignore[no-any-return]
+def _is_over(seen: Sightings, variation: int, lately: Floats, windows: Integers, signal: Signal) -> Booleans:
+    """Return in which windows the reports have been quiet for long enough, or the variation was restarted.
+
+    A rollback alone does not end the signal, since reviewers keep confirming earlier answers.
+    """
+    is_quiet = (lately == 0) & (windows > signal.time + QUIET)
+    since = max(signal.time, int(windows[0]) - QUIET)
+    restarted = restarts(seen.at(seen.value == 0), variation, since, int(windows[-1]))
+    return is_quiet | np.isin(windows, restarted)  # type: ignore[no-any-return]

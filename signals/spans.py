@@ -92,6 +92,20 @@ class Spans:
         """The surprise from which on the rates of each span are not chance."""
         return _SURPRISE - np.log10(np.maximum(self.lengths / _OFTEN, 1))[:, np.newaxis, np.newaxis]
 
+    def drop(self) -> Floats:
+        """Return -log10 of the chance of so few affected units in each span, with the share of the next longer one.
+
+        This is Chernoff's bound; 0 for means, and for the longest span.
+        """
+        drop = np.zeros_like(self.units)
+        if self.mean is None:
+            shares = np.clip(self.rate, 1e-9, 1 - 1e-9)
+            short = shares[:-1]
+            long = shares[1:]
+            divergence = short * np.log10(short / long) + (1 - short) * np.log10((1 - short) / (1 - long))
+            drop[:-1] = np.where(short < long, self.units[:-1] * divergence, 0)
+        return drop
+
     def surprise(self, true: float, *, is_above: bool) -> Floats:
         """Return -log10 of the chance of such rates, or ones farther above or below, if the true rate were this one.
 
@@ -128,14 +142,16 @@ class Rates:
         """Return in which windows the harm of a signal is over.
 
         It is if nobody is assigned to the variation any more, or if a span is within the bound, and that would be as
-        unlikely with the harm of the signal as the signal was without it.
+        unlikely with the harm of the signal as the signal was without it. A signal records only the beginning of its
+        harm, so an equally clear drop from the time just before counts too.
         """
         spans, lengths, numbers = self.spans, self.spans.lengths[:, np.newaxis], signal.evidence.numbers
         worst = max if self.is_upper else min
         harm = worst(numbers[name] for name in ("share", "mean", "lately") if name in numbers)
         rate, units = (spans.rate if spans.mean is None else spans.mean)[:, variation], spans.units[:, variation]
         is_over = rate <= self.bound if self.is_upper else rate >= self.bound
-        is_over &= (spans.surprise(harm, is_above=not self.is_upper) >= spans.needed + _SURELY)[:, variation]
+        recovery = np.maximum(spans.surprise(harm, is_above=not self.is_upper), spans.drop())
+        is_over &= (recovery >= spans.needed + _SURELY)[:, variation]
         is_over &= (units > 0) & (self.windows - lengths >= signal.time)
         before = np.diff(units, axis=0) * lengths[:-1] / np.diff(lengths, axis=0)  # in the rest of the next longer span
         is_over[:-1] |= (before >= _EXPECTED) & (units[:-1] <= _GONE * before)

@@ -174,18 +174,20 @@ class SignalStore:
     def _covers(self, signal: Signal) -> bool:
         """Return whether the harm of a signal belongs to one that is known."""
         return any(
-            known.time - QUIET <= signal.time and (known.ended is None or signal.time <= known.ended - QUIET)
+            known.time - QUIET <= signal.time
+            and (known.ended is None or signal.time <= max(known.ended - QUIET, known.time))
             for known in self._known()
             if known.scope == signal.scope
         )
 
     def _name(self, signal: Signal) -> str:
-        return next(name for name, known in self._files.items() if known.id == signal.id).removesuffix(_ENDED)
+        return next(name for name, known in [*self._files.items()] if known.id == signal.id).removesuffix(_ENDED)
 
     def _next_name(self, scope: Scope) -> str:
         digest = hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]
         prefix = f"{_DIRECTORY}/{flag_tag(scope.flag_key)}_{digest}-"
-        numbers = [int(name[len(prefix) :]) for name in self._files if name.startswith(prefix) and name[-1].isdigit()]
+        names = [*self._files]  # another thread may add to them
+        numbers = [int(name[len(prefix) :]) for name in names if name.startswith(prefix) and name[-1].isdigit()]
         return f"{prefix}{max(numbers, default=0) + 1:06d}"
 
     def _read(self, names: Iterable[str]) -> None:

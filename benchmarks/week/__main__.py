@@ -25,6 +25,7 @@ from pipeline.flags_in_use import FlagsInUse
 from pipeline.settings import Settings
 from pipeline.signaller import Signaller
 from signals.evaluator import Evaluator
+from signals.segment_evaluator import SegmentEvaluator
 from signals.segment_harm import SegmentHarm
 from signals.signal import Signal
 from signals.store import SignalStore
@@ -72,11 +73,12 @@ class _Workers:
         storage, clock = self._lake.storage, self._clock
         self._reporter = Signaller(Settings(bootstrap_servers="127.0.0.1:1"), storage, clock)  # sends nothing
         self._reporter.use(self._book)
+        store = SignalStore(storage)
+        self._segments = SegmentEvaluator(storage, store, units=self._units)
         self._evaluator = Evaluator(
             storage,
-            SignalStore(storage),
+            store,
             topics=lambda: self._lake.topics(clock.at),
-            units=self._units,
             clock=clock.now,
             out_of_orderness=0,
         )
@@ -95,6 +97,9 @@ class _Workers:
         contracts = [each for each in self._book if each.rollback_rules]
         for _ in self._evaluator.evaluate(contracts):
             pass
+        for contract in self._segments.due(contracts, self._evaluator.read_through or 0):
+            for _ in self._segments.evaluate(contract, self._evaluator.read_through):
+                pass
 
     def _units(self, detector: SegmentHarm) -> Sightings:
         units = self._found[detector.contract.flag_key].enterprise

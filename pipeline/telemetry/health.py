@@ -6,10 +6,12 @@ disk or a broker. Times are in µs: points in time by the wall clock, durations 
 
 import asyncio
 import shutil
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
+
+from signals.rule_progress import Rules
 
 if TYPE_CHECKING:  # commands import this module, too
     from pipeline.owned_partitions import OwnedPartition
@@ -51,6 +53,8 @@ class WorkerState:
     """Paths of flag files of this worker that are not used, because something is wrong in them."""
     disk: tuple[int, int] | None
     """Free and all bytes of the lake's disk; None if that is not known."""
+    rule_lags: Mapping[tuple[str, Rules], int] = field(default_factory=dict)
+    """How far rollback rules are behind the clock, by flag and kind; empty unless this worker evaluates them."""
 
 
 class DiskSpace:

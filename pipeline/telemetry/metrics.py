@@ -104,6 +104,11 @@ METRICS: Final[Mapping[str, Definition]] = {
     "evidence_unjoined_total": Definition(
         "counter", ("reason",), "Valid records that belong to no fact: late, duplicate and so on."
     ),
+    "evidence_rules_lag_seconds": Definition(
+        "gauge",
+        ("flag_key", "rules"),
+        "How far the evaluation of a flag's `window` or `segment` rollback rules is behind the clock.",
+    ),
     "evidence_rollback_signal_timestamp_seconds": Definition(
         "gauge", ("flag_key", "rule", "variation", "segment", "severity"), "When a rollback signal was last raised."
     ),
@@ -258,6 +263,8 @@ class Metrics(Collector):
         )
         for file in worker.invalid_flag_files:
             add((file,), invalid_flag_files=1)
+        for flag_and_rules, lag in worker.rule_lags.items():
+            add(flag_and_rules, rules_lag_seconds=lag / _MICRO)
         for owned in worker.partitions:
             number, base, unsaved = str(owned.partition.number), owned.base, owned.partition.unsaved
             watermark, closed = owned.partition.advance(worker.mono), base.closed_through

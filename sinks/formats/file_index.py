@@ -2,6 +2,7 @@
 
 import hashlib
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 import pyarrow as pa
@@ -16,6 +17,7 @@ ANY_FLAG: Final = "*"
 _MOST_TAGS: Final = 500
 
 
+@lru_cache(maxsize=4_096)
 def flag_tag(flag_key: str | None) -> str:
     """Return a short hash of a flag key. Keys would make manifests five times as large; a collision costs a read."""
     if flag_key is None:

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
 from contracts.flags import Contract, Metric
+from contracts.times import to_datetime
 from sinks.committing.archives import SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
@@ -74,6 +75,17 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     return Snapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
 
 
+def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str]:
+    """Return those of the flags that may have events since a time in µs, by the manifests alone."""
+    manifests = newest_manifests(storage)
+    recent = _list_files(storage, manifests).filter(_is_since(since) & (pc.field("table") != "unit_events"))
+    tags = {tag for listed in recent["flag_tags"].unique().to_pylist() for tag in (listed or ANY_FLAG).split()}
+    for manifest in manifests:
+        for segment in manifest.segments:
+            tags.update(flag_tag(flag) for flag, latest in segment.flags.items() if latest >= since)
+    return [flag for flag in flags if ANY_FLAG in tags or flag_tag(flag) in tags]
+
+
 def longest_window_of(contract: Contract) -> int:
     """Return the longest metric window of a flag file in µs, including metrics that facts do not carry."""
     windows = [metric.window_us for metric in contract.all_metrics if isinstance(metric, Metric)]
@@ -94,6 +106,12 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
 def _list_files(storage: Storage, manifests: Sequence[Manifest]) -> pa.Table:
     lists = parallel(partial(file_list, storage), manifests)
     return pa.concat_tables([SCHEMAS["files"].empty_table(), *lists])
+
+
+def _is_since(time: int) -> pc.Expression:
+    """Return the condition for table files of the day of a time in µs, or of later days."""
+    directory = pc.list_element(pc.split_pattern(pc.field("name"), "/"), 2)
+    return directory >= f"dt={to_datetime(time).date()}"
 
 
 def _as_files(listed: pa.Table) -> list[FileRef]:

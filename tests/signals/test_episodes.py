@@ -5,9 +5,10 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import pytest
 
 from tests.signals.test_rules import raised, signals_of
-from tests.signals.traffic import MINUTE, START, contract_with, published_late, traffic
+from tests.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
 
 FALLBACKS = "fallbacks: {above: 0.05, window: 15m, minimumUnits: 200}"
 SILENCE = "silence: {for: 10m}"
@@ -59,6 +60,46 @@ def test_a_rollback_ends_the_signal_and_raises_none() -> None:
     assert [first[0], second[0]] == ["candidate", "candidate"]
     assert 70 < first[2] < 80
     assert 130 < second[1] < 135
+
+
+@pytest.mark.parametrize("share", [0.3, 1.0])
+@pytest.mark.parametrize("units_a_minute", [30, 140, 600])
+@pytest.mark.parametrize("healthy", [0, 6])
+def test_harm_after_a_short_rollback_is_another_signal(share: float, units_a_minute: int, healthy: int) -> None:
+    harm = during((30, 42), (46 + healthy, 80), share=share)
+    found = rolled_back(traffic(minutes=80, units_a_minute=units_a_minute, fallbacks=harm), 42, 46)
+    (_, _, first_ended), (_, second, ended) = minutes(found, FALLBACKS, 80)
+    assert 42 < first_ended < 46 <= second - healthy < 58
+    assert ended is None
+
+
+def test_harm_after_the_feature_was_switched_off_is_another_signal() -> None:
+    found = rolled_back(traffic(fallbacks=during((30, 60))), 40, 44)
+    found = found.filter(pa.compute.not_equal(found["variation"], "fallback"))
+    assert [ended for *_, ended in minutes(found, FALLBACKS, 60)] == [43, None]
+
+
+def test_harm_in_traffic_that_comes_in_bursts_is_one_signal() -> None:
+    found = traffic(minutes=90, units_a_minute=400, fallbacks=during((20, 90)))
+    minute = (found["event_time"].cast(pa.int64()).to_numpy() - START) / MINUTE
+    assert len(minutes(found.filter(pa.array(minute % 4.5 < 1)), FALLBACKS, 90)) == 1
+
+
+def test_a_severe_issue_after_a_restart_is_another_signal() -> None:
+    """The report during the rollback is about an earlier answer."""
+    reports = events(
+        kind="guardrail",
+        event_time=[START + minute * MINUTE for minute in (30, 34, 41)],
+        unit_id="conv_1",
+        variation="candidate",
+        guardrail="unsafe",
+        severity="severe",
+        values=[[("value", 1.0)]] * 3,
+    )
+    rule = "unsafe: {guardrails: [unsafe], confirmed: false}"
+    assert minutes(pa.concat_tables([traffic(), reports]), rule, 60) == [("candidate", 30, None)]
+    restarted = pa.concat_tables([rolled_back(traffic(), 31, 35), reports])
+    assert minutes(restarted, rule, 60) == [("candidate", 30, 35), ("candidate", 41, None)]
 
 
 def test_a_few_units_at_night_are_enough() -> None:

@@ -11,6 +11,7 @@ from signals.detector import Stretch
 from signals.detectors import detectors_of
 from signals.evaluator import Evaluator
 from signals.recent import RecentEvents
+from signals.segment_evaluator import SegmentEvaluator
 from signals.signal import Signal
 from signals.store import SignalStore
 from signals.windows import Sightings, together
@@ -51,12 +52,12 @@ def signals_of(
             lake.storage,
             signals,
             topics=lambda: lake.topics(now),
-            units=lambda _: units,
             clock=lambda: now,
             out_of_orderness=0,
         )
 
     evaluator = taken_over()
+    segments = SegmentEvaluator(lake.storage, SignalStore(lake.storage), units=lambda _: units)
     while now < end:
         now += 2 * MINUTE
         for number in range(PARTITIONS):
@@ -66,6 +67,8 @@ def signals_of(
             evaluator = taken_over()
         if seed is None or rng.random() < 0.5 or now >= end:
             [*evaluator.evaluate([contract])]
+            for due in segments.due([contract], evaluator.read_through or 0):
+                [*segments.evaluate(due, evaluator.read_through)]
     return SignalStore(lake.storage).all()
 
 

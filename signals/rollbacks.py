@@ -1,0 +1,79 @@
+"""Recognises from traffic alone that a variation was rolled back, and that it was restarted. Pure.
+
+A signal must end between the two: otherwise harm after the restart raises no signal, and nothing rolls back again.
+"""
+
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import MINUTE
+from signals.windows import STEP, Floats, Sightings, by_unit, counted, units_seen
+from sinks.formats.arrays import Booleans, Integers
+
+_PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
+"""The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""
+
+_BASELINE: Final = 10 * MINUTE
+"""The time before a pause that shows the usual traffic."""
+
+REACH: Final = _PAUSES[-1] + _BASELINE + STEP
+"""How long before the end of a window the events begin that show a rollback, in µs."""
+
+_SWITCHED_OFF: Final = 3 * MINUTE
+"""The length of a pause that counts although no other variation has units either."""
+
+_EXPECTED: Final = 14
+"""If this many units are expected, the chance of none is below one in a million."""
+
+_STRAYS: Final = 0.02
+"""The share of the expected units that may still come from services with a cached flag."""
+
+_RESTARTED: Final = 3
+"""Units after a pause that show a restart."""
+
+
+def is_rolled_back(seen: Sightings, variation: int, windows: Integers) -> Booleans:
+    """Return at the end of which windows the variation has stopped getting units."""
+    seen = by_unit(seen.at((seen.time >= windows[0] - REACH) & (seen.time < windows[-1])))
+    return _is_reassigned(seen, variation, windows) | _is_switched_off(seen, variation, windows)
+
+
+def restarts(seen: Sightings, variation: int, since: int, until: int) -> Integers:
+    """Return the ends of the windows in which the variation got units again after a pause since a time, in µs."""
+    windows = np.arange(since // STEP + 1, until // STEP + 1) * STEP
+    if not len(windows):
+        return windows
+    is_paused = is_rolled_back(seen, variation, windows)
+
+    arrivals = np.searchsorted(np.sort(seen.time[seen.variation == variation]), windows)
+    last_pause = np.maximum.accumulate(np.where(is_paused, np.arange(len(windows)), -1))
+    is_back = (last_pause >= 0) & (arrivals - arrivals[last_pause] >= _RESTARTED)
+    return windows[np.diff(is_back, prepend=False) & is_back]
+
+
+def _is_reassigned(seen: Sightings, variation: int, windows: Integers) -> Booleans:
+    """Return in which windows the flag has units, but the variation lacks its usual share of them."""
+    is_reassigned = np.zeros(len(windows), bool)
+    for pause in _PAUSES:
+        before = _count_units(seen, variation, _BASELINE, windows - pause)
+        during = _count_units(seen, variation, pause, windows)
+        share = before[variation] / np.maximum(before.sum(axis=0), 1)
+        expected = np.minimum(share * during.sum(axis=0), before[variation])
+        is_reassigned |= (expected >= _EXPECTED) & (during[variation] <= _STRAYS * expected)
+    return is_reassigned
+
+
+def _is_switched_off(seen: Sightings, variation: int, windows: Integers) -> Booleans:
+    """Return in which windows steady traffic has stopped. Traffic that comes in bursts pauses all the time."""
+    minutes = [windows - _SWITCHED_OFF - earlier for earlier in range(MINUTE, _BASELINE // 2, MINUTE)]
+    least = np.min([_count_units(seen, variation, MINUTE, ends)[variation] for ends in minutes], axis=0)
+    expected = least * _SWITCHED_OFF / MINUTE
+    during = _count_units(seen, variation, _SWITCHED_OFF, windows)[variation]
+    return (expected >= 2 * _EXPECTED) & (during <= _STRAYS * expected)  # type: ignore[no-any-return]
+
+
+def _count_units(seen: Sightings, variation: int, length: int, windows: Integers) -> Floats:
+    """Return the distinct units by variation, including this one, and by window."""
+    variations = int(seen.variation.max(initial=variation)) + 1
+    return counted(*units_seen(seen, length, "last"), None, variations, windows)

@@ -1,0 +1,56 @@
+"""How far the rules of each flag have been evaluated. The evaluating worker records it in the lake."""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Literal
+
+import msgspec
+
+from contracts.durations import HOUR, MINUTE
+from contracts.flag_files import SegmentRule
+from contracts.flags import Contract
+from sinks.storage import Storage
+
+Rules = Literal["window", "segment"]
+"""Window rules read recent events every 20 seconds. Segment rules read all units of their flag once an hour."""
+
+OVERDUE: Final[Mapping[Rules, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
+"""The lag from which rules count as behind, in µs; the alert EvidenceRulesBehind has the same thresholds."""
+
+_DIRECTORY: Final = "rule-progress"
+
+
+@dataclass(frozen=True, slots=True)
+class RuleProgress:
+    """How far one kind of a flag's rules has been evaluated."""
+
+    flag: str
+    rules: Rules
+    evaluated_through: int | None
+    """Event time in µs; None before the first evaluation."""
+
+    def is_behind(self, now: int) -> bool:
+        return self.evaluated_through is not None and now - self.evaluated_through > OVERDUE[self.rules]
+
+
+def kinds_of_rules(contract: Contract) -> list[Rules]:
+    """Return the kinds of rules that a flag file has."""
+    kinds: set[Rules] = set()
+    for rule in contract.rollback_rules.values():
+        kinds.add("segment" if isinstance(rule, SegmentRule) else "window")
+    return sorted(kinds, reverse=True)
+
+
+def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int) -> None:
+    """Record the progress of all flags. The previous record stays for readers that have just listed it."""
+    storage.create_once(f"{_DIRECTORY}/{now:016d}.json", msgspec.json.encode([*progress]))
+    storage.delete(*storage.list(_DIRECTORY)[:-2])
+
+
+def read_progress(storage: Storage) -> list[RuleProgress]:
+    """Return the newest readable record; it is empty if no worker has written one."""
+    for name in reversed(storage.list(_DIRECTORY)):
+        with suppress(FileNotFoundError, ValueError):
+            return msgspec.json.decode(storage.read(name), type=list[RuleProgress])
+    return []

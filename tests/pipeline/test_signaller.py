@@ -1,0 +1,88 @@
+"""Slow or failing segment rules delay neither window rules nor other flags."""
+
+import asyncio
+import threading
+
+import pytest
+
+from contracts.errors import DamagedFile
+from contracts.flags import ContractBook, load_contract
+from pipeline.settings import Settings
+from pipeline.signaller import Signaller
+from signals.rule_progress import read_progress
+from signals.segment_harm import SegmentHarm
+from signals.windows import together
+from tests.signals.lakes import PARTITIONS, Lake
+from tests.signals.test_episodes import FALLBACKS, during
+from tests.signals.traffic import MINUTE, START, contract_with, traffic
+
+CONTRACT = contract_with(f"{FALLBACKS}\nharm: {{attribute: plan, segments: [team], metric: resolved, worseBy: 0.05}}")
+IDLE = load_contract(CONTRACT.text.replace(CONTRACT.flag_key, "idle"), "idle.yaml")
+FLAG = CONTRACT.flag_key
+
+
+class Worker:
+    """A signaller with its clock and a lake, in which harm begins after 20 minutes."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.lake = Lake(traffic(minutes=30, fallbacks=during((20, 30))), flag_key=FLAG)
+        self.published = []
+        monkeypatch.setattr("pipeline.signaller.topic_offsets", lambda _: self.lake.topics(self.time))
+        monkeypatch.setattr("pipeline.signaller.deliver", self._deliver)
+        self.signaller = Signaller(Settings(), self.lake.storage, self)
+        self.signaller.use(ContractBook([CONTRACT, IDLE]))
+
+    def now(self) -> int:
+        return self.time
+
+    mono = now
+
+    def read_until(self, minute: int) -> None:
+        self.time = START + minute * MINUTE
+        for partition in range(PARTITIONS):
+            self.lake.checkpoint(partition, self.time)
+
+    async def run_until(self, is_done) -> None:
+        async with asyncio.timeout(60):
+            while not is_done():
+                self.signaller.start_due(judges=True)
+                await asyncio.sleep(0.01)
+
+    def _deliver(self, _settings, records, _timeout):
+        self.published += records
+        return records, ""
+
+
+@pytest.mark.asyncio
+async def test_harm_is_published_while_a_segment_rule_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    started, released = threading.Event(), threading.Event()
+
+    def hang(*_):
+        started.set()
+        released.wait(120)
+        return together([])
+
+    monkeypatch.setattr(SegmentHarm, "units", hang)
+    worker = Worker(monkeypatch)
+    worker.read_until(10)
+    await worker.run_until(started.is_set)
+    worker.read_until(30)
+    await worker.run_until(lambda: worker.published and worker.signaller.lags()[FLAG, "window"] < MINUTE)
+    assert worker.signaller.lags()[FLAG, "segment"] == 20 * MINUTE
+    released.set()
+    await worker.signaller.finish(judges=False)
+
+
+@pytest.mark.asyncio
+async def test_progress_shows_the_rule_that_fails_and_an_idle_flag_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_):
+        raise DamagedFile("a file is missing")
+
+    monkeypatch.setattr(SegmentHarm, "units", fail)
+    worker = Worker(monkeypatch)
+    worker.read_until(10)
+    await worker.signaller.finish(judges=True)
+    progress = {(each.flag, each.rules): each.evaluated_through for each in read_progress(worker.lake.storage)}
+    assert progress[FLAG, "window"] > START + 9 * MINUTE
+    assert progress[FLAG, "segment"] is None
+    assert progress["idle", "segment"] == START
