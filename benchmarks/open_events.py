@@ -22,6 +22,10 @@ EVENT_NAMES: Final = {
     "outcome": "support_conversation_outcome",
     "guardrail": "support_guardrail",
 }
+_ATTRIBUTES: Final = pa.array(
+    [{"locale": locale, "plan": plan} for locale in ("en", "de", "fr") for plan in ("free", "team", "enterprise")],
+    EVENT.field("attributes").type,
+)
 
 Numbers = np.ndarray[Any, np.dtype[np.int64]]
 
@@ -55,6 +59,7 @@ def rows(kind: str, units: Numbers, at: Numbers, values: Sequence[str], offsets:
         "prompt_version": "support_v3",
         "retrieval_profile": "baseline",
         "fallback_used": False,
+        "attributes": _ATTRIBUTES.take(units // 2 % len(_ATTRIBUTES)),
     }
     if kind != "exposure":
         places, keys = pa.array(np.arange(count + 1) * len(values), pa.int32()), pa.array(list(values) * count)
@@ -75,6 +80,7 @@ def rows(kind: str, units: Numbers, at: Numbers, values: Sequence[str], offsets:
             contract_version=CONTRACT.version,
             value=_values(kind, names, pa.array(at, TIMESTAMP)),
             key=names,
+            checksum=pa.array(rng.integers(0, 2**31, count)),
             **more,
         )
     )

@@ -188,10 +188,11 @@ class MetricDefinition(_Block):
     quantile: Annotated[float, Field(gt=0, lt=1)] | None = Field(
         None, description="Which quantile, such as 0.95. Required for `kind: quantile`, and only allowed there."
     )
-    aggregate: Aggregate = Field(
+    aggregate: Literal[Aggregate, "each"] = Field(
         description="Which value counts when a unit has several events: `last`, `first`, `any`, `all`, `sum`, `max`, "
-        "`min`, `mean` or `count`; `happened` is yes for units with an event and no for all others. A "
-        "`proportion` takes `happened`, `last`, `first`, `any`, `all`, `max` or `min`."
+        "`min`, `mean` or `count`; `happened` is yes for units with an event and no for all others. "
+        "`each` compares calls rather than units, such as p95 latency per call. A "
+        "`proportion` takes `each`, `happened`, `last`, `first`, `any`, `all`, `max` or `min`."
     )
     missing: float | None = Field(
         None,

@@ -34,7 +34,7 @@ FieldPath = tuple[str | int, ...]
 FieldProblem = tuple[FieldPath, str]  # a field, and what is wrong with it
 
 _ROUNDING: Final = 1e-9  # shares such as 0.1, 0.2 and 0.7 add up to a little more than 1
-YES_OR_NO: Final = frozenset(each for each in AGGREGATES if traits(each).is_answer)
+YES_OR_NO: Final = frozenset(each for each in AGGREGATES if traits(each).is_answer) | {"each"}
 """Aggregates that make or keep a boolean: those that a proportion may have."""
 
 _WITHOUT_FIELD: Final = frozenset(each for each in AGGREGATES if not traits(each).reads_values)
@@ -264,6 +264,8 @@ def _wrong_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProb
         yield (*path, "kind"), "must be proportion for aggregate: happened"
     if metric.missing is not None and metric.aggregate in _WITHOUT_FIELD and metric.missing != 0:
         yield (*path, "missing"), f"is always 0 for aggregate: {metric.aggregate}; remove it"
+    elif metric.missing is not None and metric.aggregate == "each":
+        yield (*path, "missing"), "is not for aggregate: each, which compares calls; remove it"
     elif metric.kind == "proportion" and metric.missing not in {None, 0, 1}:
         yield (*path, "missing"), "must be 0 (no) or 1 (yes) for a proportion"
     if metric.kind == "quantile" and metric.quantile is None:
@@ -281,6 +283,8 @@ def _wrong_ratio(
         part = experiment.metrics.get(name)
         if part is not None and part.kind in {"ratio", "quantile"}:
             yield (*path, field), f"{name!r} is a {part.kind}; name a proportion or a mean"
+        elif isinstance(part, MetricDefinition) and part.aggregate == "each":
+            yield (*path, field), f"{name!r} compares calls; name a metric with another aggregate, such as sum"
     parts = map(experiment.metrics.get, (ratio.numerator, ratio.denominator))
     units = {part.unit for part in parts if isinstance(part, MetricDefinition)}
     if len(units) > 1:

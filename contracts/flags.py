@@ -119,6 +119,8 @@ class Metric:
     unit: str | None = None
     """The attribute of exposures that names whose events are read; None for the assigned unit."""
     table: Table | None = None
+    per_call: bool = False
+    """Whether readouts compare single events (`aggregate: each`). Facts hold the mean of a unit's events."""
 
     @property
     def parts(self) -> "tuple[Metric, ...]":
@@ -139,6 +141,7 @@ class Ratio:
 
     kind: ClassVar[Literal["ratio"]] = "ratio"
     quantile: ClassVar[None] = None
+    per_call: ClassVar[bool] = False
 
     @property
     def parts(self) -> tuple[Metric, ...]:
@@ -337,18 +340,20 @@ def _metrics(experiment: Experiment) -> tuple[Metric | Ratio, ...]:
 def _metric(name: str, of: MetricDefinition, role: Role) -> Metric:
     reads: MetricSource = "table" if of.columns else "guardrail" if of.guardrail else "outcome"
     fields = {"outcome": of.field, "guardrail": "value", "table": of.columns.value if of.columns else None}
+    aggregate: Aggregate = "mean" if of.aggregate == "each" else of.aggregate
     return Metric(
         name=name,
         event=of.guardrail or of.event or "",
         field=fields[reads],
         kind=of.kind,
-        aggregate=of.aggregate,
+        aggregate=aggregate,
+        per_call=of.aggregate == "each",
         window_us=of.window,
         goal=of.goal,
         quantile=of.quantile,
         role=role,
         reads=reads,
-        missing=of.missing if traits(of.aggregate).reads_values else 0.0,
+        missing=of.missing if traits(aggregate).reads_values else 0.0,
         margin=of.margin,
         unit=of.unit,
         table=Table(of.table, of.columns.unit, of.columns.time) if of.table and of.columns else None,

@@ -253,6 +253,8 @@ class MetricBound(RateDetector[MetricRule]):
         They can only count for an upper bound: that a unit has no event yet says nothing about a lower one.
         """
         metric = self.contract.metric(self.rule.metric)
+        if metric.per_call and metric.kind != "mean":  # a unit's mean would hide its slow or wrong calls
+            return replace(metric, aggregate="last")
         aggregate: Aggregate | None = None
         if self.is_upper and metric.missing == 0:
             match metric.aggregate:

@@ -20,7 +20,7 @@ from contracts.events import Event
 from contracts.flags import Contract, ContractBook, serving
 from contracts.limits import UNIT_ID_LENGTH
 from contracts.records import CutValue, Headers, Record
-from contracts.times import EARLIEST, LATEST, parse_time, record_time
+from contracts.times import EARLIEST, LATEST, epoch_time, parse_time, record_time
 from contracts.wire_forms import OddField, read_event
 from pipeline.decode.envelopes import NO_FLAGS, Broken, Opened, broken, open_envelope
 
@@ -145,6 +145,7 @@ class RecordNames(NamedTuple):
     flag: str | None = None
     variation: str | None = None
     unit: str | None = None
+    event_time: int | None = None
 
 
 def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
@@ -163,7 +164,22 @@ def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
                 break
     flag, variation, unit = body.get("flagKey"), body.get("variation"), body.get("unitId")
     unit = unit if isinstance(unit, str) else (record.key or b"").decode(errors="replace")
-    return RecordNames(_name(flag) or _name(body.get("experimentKey")), _name(variation), unit[:UNIT_ID_LENGTH] or None)
+    return RecordNames(
+        flag=_name(flag) or _name(body.get("experimentKey")),
+        variation=_name(variation),
+        unit=unit[:UNIT_ID_LENGTH] or None,
+        event_time=_stated_time(body.get("timestamp")),
+    )
+
+
+def _stated_time(timestamp: object) -> int | None:
+    """Return the time in a `timestamp` field, in µs; None if it is not a valid event time."""
+    time = 0
+    if isinstance(timestamp, str):
+        time = _time_in(timestamp)
+    elif isinstance(timestamp, int | float):
+        time = epoch_time(timestamp) or 0
+    return time if EARLIEST <= time <= LATEST else None
 
 
 def _object_in(text: bytes) -> Mapping[str, Any]:

@@ -20,6 +20,7 @@ class RefusedRecord(NamedTuple):
     flag_key: str | None
     variation: str | None
     unit_id: str | None
+    event_time: int | None = None
 
 
 @dataclass(slots=True)

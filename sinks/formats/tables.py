@@ -93,6 +93,7 @@ REFUSED: Final = pa.schema(
         _PARTITION,
         *_like_events("offset", "record_time"),
         *(pa.field(name, _text) for name in ("flag_key", "variation", "unit_id")),
+        pa.field("event_time", TIMESTAMP),
     ]
 )
 

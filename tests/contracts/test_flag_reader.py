@@ -92,7 +92,7 @@ def test_the_example_has_no_error() -> None:
         (
             "aggregate: any",
             "aggregate: sum",
-            "48: experiment.metrics.human_correction.aggregate: must be one of all, any, first, happened, last",
+            "48: experiment.metrics.human_correction.aggregate: must be one of all, any, each, first, happened, last",
         ),
         (
             "field: humanCorrection, kind: proportion, aggregate: any",

@@ -232,7 +232,7 @@ def test_a_served_value_stands_for_its_variation() -> None:
 
 
 def names(value: bytes | None, headers: Headers = (), key: bytes | None = None) -> RecordNames:
-    return names_in(a_record(value, key=key, headers=headers))
+    return names_in(a_record(value, key=key, headers=headers))._replace(event_time=None)
 
 
 def test_names_are_read_from_an_invalid_event() -> None:
@@ -261,3 +261,11 @@ def test_the_key_is_the_unit_where_the_value_names_none(value: bytes | None) -> 
 def test_long_names_are_cut() -> None:
     subject = names(json.dumps({"flagKey": "x" * 10_000}).encode())
     assert subject == RecordNames("x" * 200)
+
+
+@pytest.mark.parametrize(
+    ("timestamp", "time"),
+    [('"2026-06-07T12:00:00Z"', 1_780_833_600_000_000), ("1780833600", 1_780_833_600_000_000), ('"noon"', None)],
+)
+def test_a_refused_record_keeps_the_time_that_it_states(timestamp, time):
+    assert names_in(a_record(f'{{"unitId": "u", "timestamp": {timestamp}}}'.encode())).event_time == time
