@@ -10,6 +10,7 @@ RUN python -m venv /opt/build \
 COPY pyproject.toml README.md LICENSE evidence_pipeline.py ./
 COPY cli cli
 COPY contracts contracts
+COPY docs docs
 COPY examples examples
 COPY operations operations
 COPY pipeline pipeline

@@ -22,8 +22,10 @@ from contracts.times import format_time
 from operations.status import Status, look
 from pipeline.clock import Clock
 from pipeline.settings import Settings, load
+from signals.rule_progress import Rules
 
 _MOST_HARM: Final = 3
+_MOST_FLAGS: Final = 3
 
 _MOST_REFUSED: Final = 8
 """Rows that are shown; `evidence dlq ls` has all of them."""
@@ -74,6 +76,7 @@ def screen(status: Status) -> RenderableType:
     parts: list[RenderableType] = [*_harm(status), _verdict(status)]
     for problem in status.problems:
         parts += [Text(), Text(problem.text), _fix(problem.fix)]
+    parts += _rules_behind(status)
     if status.refused:
         parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refused(status)]
         parts.append(Text.assemble(_fix("evidence dlq ls --since 1h"), ", for those not replayed yet"))
@@ -104,6 +107,34 @@ def _harm(status: Status) -> Iterator[RenderableType]:
         yield Text.assemble(f"{len(status.harm) - _MOST_HARM} more", _fix("evidence signals"), "\n")
 
 
+def _rules_behind(status: Status) -> Iterator[RenderableType]:
+    behind = sorted({progress.flag for progress in status.rules if progress.is_behind(status.now)})
+    if behind:
+        yield Text()
+        yield Text.assemble(("! Rollback rules are behind  ", "bold yellow"), _name_flags(behind))
+        yield Text.assemble(
+            _fix("evidence worker"), ", if none runs; otherwise see the log of the owner of partition 0"
+        )
+
+
+def _evaluated(status: Status, rules: Rules) -> str:
+    """Say how far one kind of rules has been evaluated: a line for each time, the oldest first."""
+    flags: dict[int, list[str]] = {}
+    for progress in status.rules:
+        if progress.rules == rules:
+            flags.setdefault(progress.evaluated_through or 0, []).append(progress.flag)
+    lines = []
+    for through, names in sorted(flags.items()):
+        when = f"evaluated up to {elapsed(status.now - through)} ago" if through else "not evaluated yet"
+        lines.append(f"{when}: {_name_flags(names)}")
+    return "\n".join(lines)
+
+
+def _name_flags(flags: list[str]) -> str:
+    named = ", ".join(map(safe, flags[:_MOST_FLAGS]))
+    return f"{named} and {len(flags) - _MOST_FLAGS} more" if len(flags) > _MOST_FLAGS else named
+
+
 def _fix(command: str) -> Text:
     return Text.assemble(("  → ", "dim"), (command, "bold"))
 
@@ -131,6 +162,8 @@ def _progress(status: Status) -> Table:
         "waiting": ", ".join(f"{count:,} {safe(topic)}" for topic, count in waiting.items()),
         "last checkpoint": "" if committed is None else f"{elapsed(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
+        "window rules": _evaluated(status, "window"),
+        "segment rules": _evaluated(status, "segment"),
         "facts": f"{status.totals.get('facts', 0):,}",
         "open events": f"{sum(each.open_events for each in partitions):,}",
         "lake": f"{safe(status.lake)}, group {safe(status.group)}, brokers {safe(status.brokers)}",

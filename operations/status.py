@@ -7,7 +7,8 @@ from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
-from contracts.errors import ContractError, KafkaUnavailable, SettingsError
+from contracts.errors import ContractError, DamagedFile, KafkaUnavailable, SettingsError
+from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from contracts.text import elapsed
 from pipeline.flag_directory import FlagFiles
@@ -15,11 +16,13 @@ from pipeline.flags_in_use import known_flags
 from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.settings import Settings
 from pipeline.telemetry.health import overdue_after
+from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake
 from sinks.committing.manifest import Manifest
-from sinks.storage import open_storage
-from sinks.views import reading
+from sinks.query.snapshot import Selection
+from sinks.storage import Storage, open_storage
+from sinks.views import query_tables
 
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
@@ -103,6 +106,8 @@ class Status:
     """Before missing telemetry, and each with the newest first."""
     reachable: bool = True
     """Whether a broker answers."""
+    rules: Sequence[RuleProgress] = ()
+    """How far the rollback rules of each flag have been evaluated."""
 
     @property
     def fine(self) -> bool:
@@ -131,24 +136,44 @@ def look(settings: Settings, now: int) -> Status:
     signals = [each for each in SignalStore(storage).all() if each.is_open(now)]
     signals.sort(key=lambda each: (each.severity == "severe", each.time), reverse=True)
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
-    query = _REFUSED.format(since=now - HOUR)
-    with reading(settings.lake, lambda connection: connection.sql(query).fetchall()) as refused:
-        return Status(
-            now=now,
-            lake=settings.lake,
-            lake_id=lake_id,
-            group=settings.group,
-            brokers=settings.bootstrap_servers,
-            partitions=partitions,
-            refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
-            problems=[*unreachable, *blockers(manifests.values(), names, topics, partitions, flags.wrong, now)],
-            totals=dict(sorted(sum((Counter(each.totals) for each in manifests.values()), Counter[str]()).items())),
-            harm=[
-                Harm(each.id, each.flag_key, each.rule, each.variation, each.severity, each.time, each.summary)
-                for each in signals
-            ],
-            reachable=not unreachable,
-        )
+    damage = []
+    try:
+        refused = _count_refused(settings.lake, now - HOUR)
+    except DamagedFile as error:
+        text, _, fix = str(error).partition("; ")
+        damage.append(Blocker(f"{text}.", fix))
+        refused = []
+    return Status(
+        now=now,
+        lake=settings.lake,
+        lake_id=lake_id,
+        group=settings.group,
+        brokers=settings.bootstrap_servers,
+        partitions=partitions,
+        refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
+        problems=[*unreachable, *damage, *blockers(manifests.values(), names, topics, partitions, flags.wrong, now)],
+        totals=dict(sorted(sum((Counter(each.totals) for each in manifests.values()), Counter[str]()).items())),
+        harm=[
+            Harm(each.id, each.flag_key, each.rule, each.variation, each.severity, each.time, each.summary)
+            for each in signals
+        ],
+        reachable=not unreachable,
+        rules=_rule_progress(storage, flags.contracts),
+    )
+
+
+def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
+    query = _REFUSED.format(since=since)
+    return query_tables(lake, lambda connection: connection.sql(query).fetchall(), Selection(["refused"], since=since))
+
+
+def _rule_progress(storage: Storage, contracts: Iterable[Contract]) -> list[RuleProgress]:
+    """Return the recorded progress, with the rules of these flags that no worker has evaluated yet."""
+    progress = {(each.flag, each.rules): each for each in read_progress(storage)}
+    for contract in contracts:
+        for rules in kinds_of_rules(contract):
+            progress.setdefault((contract.flag_key, rules), RuleProgress(contract.flag_key, rules, None))
+    return [each for _, each in sorted(progress.items())]
 
 
 def partition_states(

@@ -147,6 +147,11 @@ class Settings(BaseModel):
         None, "Where traces are, as `https://traces.example.com/trace/{traceId}`, to link to them"
     )
 
+    serve_password: SecretStr | None = _setting(None, "Password that `evidence serve` asks for, with any user name")
+    serve_user_header: Annotated[str, Field(pattern=r"^[A-Za-z0-9-]+$")] | None = _setting(
+        None, "Header in which a login proxy names the user; `evidence serve` refuses requests without it"
+    )
+
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)
     web_port: int = _setting(6066, "Port of the worker's web server; 0 for none", ge=0, le=_GREATEST_PORT)
     log_level: Annotated[Literal["DEBUG", "INFO", "WARNING", "ERROR"], BeforeValidator(str.upper)] = _setting(

@@ -184,7 +184,7 @@ class Signaller:
         ]
 
     def _record_progress(self) -> None:
-        if self._evaluator.read_through is not None and self._contracts:
+        if self._evaluator.read_through is not None:
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)  # it names the record
             write_progress(self._storage, self._progress(), self._recorded_at)
 
@@ -193,7 +193,7 @@ class Signaller:
         spent = time.thread_time_ns()
         self._tried(lambda: self._note(self._evaluator.evaluate(self._contracts)))
         self._checks_unsent = True
-        if self._clock.now() - self._recorded_at >= MINUTE:
+        if self._clock.now() - self._recorded_at >= MINUTE or not self._contracts:
             self._tried(self._record_progress)
 
         pause = _pause_since(spent) if self._has_judged else 0

@@ -34,7 +34,14 @@ _LOST: Final = """
 """A row is a record that became a dead letter and names a flag."""
 
 
-def observe(lake: str | Path, flag_key: str, now: datetime, state: Checkpoints | None = None) -> Observed:
+def observe(
+    lake: str | Path,
+    flag_key: str,
+    now: datetime,
+    state: Checkpoints | None = None,
+    *,
+    experiment: str | None = None,  # noqa: ARG001
+) -> Observed:
     """Return what the lake knows of a flag's test; with a `state`, by the facts of then.
 
     Raises UnknownFlag if the lake does not know the flag, and what `connect` raises.

@@ -34,7 +34,7 @@ from sinks.formats import version_1
 from sinks.formats.tables import TABLES, day_of
 from sinks.query.flag_views import flag_views
 from sinks.query.open_events import segments_dataset
-from sinks.query.snapshot import Snapshot, missing_error, take_snapshot
+from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.query.unit_views import names_alone, open_units_query
 from sinks.query.view_tables import contract_tables, manifest_tables, range_table
@@ -133,6 +133,22 @@ def reading(  # noqa: PLR0913 - those of `connect`
     connection, found = again(once)
     with closing(connection):
         yield found
+
+
+def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: Selection) -> _T:
+    """Return the result of `read` on a connection that has only the selected tables. Otherwise like `reading`."""
+    place = location_of(lake)
+    storage = open_storage(place)
+    read_lake(storage)
+
+    def attempt() -> _T:
+        snapshot = select_tables(storage, selection)
+        with closing(_open_database(place, snapshot)) as connection, _closed_on_error(connection, place):
+            for table in selection.tables:
+                connection.execute(f"CREATE VIEW {table} AS {_table_query(place, table, snapshot)}")
+            return read(connection)
+
+    return again(attempt)
 
 
 def again(read: Callable[[], _T]) -> _T:

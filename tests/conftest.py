@@ -1,6 +1,7 @@
 """Fixtures for all tests: brokers, a clean environment, the profiles of hypothesis."""
 
 import os
+import shutil
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -153,3 +154,17 @@ def missing(reason: str) -> NoReturn:
     if CI:
         pytest.fail(reason)
     pytest.skip(reason)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    """Start Debian's Chromium without a window."""
+    from playwright.sync_api import sync_playwright  # noqa: PLC0415 - few tests need it
+
+    program = shutil.which("chromium")
+    if program is None:
+        missing("chromium is missing; install Debian's package chromium")
+    with sync_playwright() as playwright:
+        chromium = playwright.chromium.launch(executable_path=program)
+        yield chromium
+        chromium.close()

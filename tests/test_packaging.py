@@ -90,6 +90,7 @@ def test_wheel_holds_the_packages_and_their_sql(checkout: Path, tmp_path: Path) 
         for path in (checkout / package).rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
+    expected |= {f"evidence_pipeline_docs/{path.name}" for path in (checkout / "docs").iterdir()}
     assert files == expected | {"evidence_pipeline.py"}
     assert "evidence = evidence_pipeline:command" in commands
 

@@ -1,8 +1,9 @@
-# Workers for a lake in a bucket. docs/deploying.md#kubernetes says what to set here, and how to apply it.
+# Workers and web pages for a lake in a bucket. docs/deploying.md#kubernetes says what to set here, and how to apply it.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - worker.yaml
+  - serve.yaml # needs the secret evidence-serve
   - scaling.yaml # needs KEDA
   - monitoring.yaml # needs the Prometheus operator
 configMapGenerator:

@@ -9,5 +9,6 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: evidence
+      app.kubernetes.io/component: worker
   podMetricsEndpoints:
     - port: web

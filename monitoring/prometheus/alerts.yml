@@ -1,5 +1,5 @@
-# Alerts for on-call: severity `page` wakes somebody, `ticket` can wait until morning. docs/alerts.md says for each what it
-# means and what to type.
+# Alerts for on-call: severity `page` is urgent, `ticket` can wait until morning. The runbooks are in docs/alerts.md.
+# Links lead to `evidence serve`: set its address as the external label `evidence_url` of Prometheus.
 
 groups:
   - name: evidence is stuck
@@ -10,7 +10,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Prometheus cannot scrape the worker {{ $labels.instance }}.
-          runbook_url: docs/alerts.md#evidenceworkerdown
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceworkerdown'
 
       - alert: EvidencePartitionsUnowned
         expr: sum(evidence_assigned_partitions) < max(evidence_topic_partitions)
@@ -18,7 +18,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The workers own only {{ $value }} partitions; nobody reads the others.
-          runbook_url: docs/alerts.md#evidencepartitionsunowned
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencepartitionsunowned'
 
       - alert: EvidenceCheckpointOverdue
         expr: max by (partition) (evidence_checkpoint_age_seconds) > 300
@@ -26,14 +26,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Partition {{ $labels.partition }} has had no checkpoint for {{ $value | humanizeDuration }}.
-          runbook_url: docs/alerts.md#evidencecheckpointoverdue
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencecheckpointoverdue'
 
       - alert: EvidenceStorageFailing
         expr: sum by (instance) (increase(evidence_storage_failures_total[5m])) > 0
         labels: {severity: page}
         annotations:
           summary: The lake's disk refuses checkpoints of {{ $labels.instance }}.
-          runbook_url: docs/alerts.md#evidencestoragefailing
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencestoragefailing'
 
       - alert: EvidenceDeadLettersBlocked
         expr: max by (instance) (evidence_unacknowledged_seconds) > 120
@@ -41,7 +41,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No broker has accepted the dead letters of {{ $labels.instance }} for {{ $value | humanizeDuration }}.
-          runbook_url: docs/alerts.md#evidencedeadlettersblocked
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencedeadlettersblocked'
 
       - alert: EvidenceNotReady
         expr: evidence_ready == 0
@@ -49,7 +49,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is not ready; its /readyz says why."
-          runbook_url: docs/alerts.md#evidencenotready
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencenotready'
 
   - name: evidence falls behind
     rules:
@@ -59,7 +59,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The workers are {{ $value | humanizeDuration }} behind in {{ $labels.topic }}.
-          runbook_url: docs/alerts.md#evidencelaghigh
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencelaghigh'
 
       - alert: EvidenceWatermarkHeld
         expr: max by (partition) (evidence_watermark_lag_seconds) > 1800
@@ -67,7 +67,17 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The watermark of partition {{ $labels.partition }} is {{ $value | humanizeDuration }} behind.
-          runbook_url: docs/alerts.md#evidencewatermarkheld
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencewatermarkheld'
+
+      - alert: EvidenceRulesBehind
+        expr: >-
+          min by (flag_key, rules) (evidence_rules_lag_seconds{rules="window"}) > 600
+          or min by (flag_key, rules) (evidence_rules_lag_seconds{rules="segment"}) > 10800
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: The {{ $labels.rules }} rules of {{ $labels.flag_key }} are {{ $value | humanizeDuration }} behind.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerulesbehind'
 
       - alert: EvidenceLakeDiskFilling
         expr: min(evidence_lake_free_bytes / evidence_lake_size_bytes) < 0.1
@@ -75,14 +85,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Only {{ $value | humanizePercentage }} of the lake's disk is free.
-          runbook_url: docs/alerts.md#evidencelakediskfilling
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencelakediskfilling'
 
       - alert: EvidenceFencedOften
         expr: sum(increase(evidence_fenced_total[15m])) > 5
         labels: {severity: ticket}
         annotations:
           summary: Workers took each other's partitions {{ $value | humanize }} times in 15 minutes.
-          runbook_url: docs/alerts.md#evidencefencedoften
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencefencedoften'
 
       - alert: EvidenceFlagFileInvalid
         expr: max by (file) (evidence_invalid_flag_files) > 0
@@ -90,7 +100,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The flag file {{ $labels.file }} has an error; its last valid version stays in use.
-          runbook_url: docs/alerts.md#evidenceflagfileinvalid
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagfileinvalid'
 
       - alert: EvidenceFlagFilesOutdated
         expr: evidence_outdated_flag_files > 0
@@ -98,7 +108,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} flag files of {{ $labels.instance }} are older than those that all workers use."
-          runbook_url: docs/alerts.md#evidenceflagfilesoutdated
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagfilesoutdated'
 
   - name: how many records are usual
     rules:
@@ -135,7 +145,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.topic }} has no records, which is not usual at this time; other topics have."
-          runbook_url: docs/alerts.md#evidencetopicsilent
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetopicsilent'
 
       - alert: EvidenceAllTopicsSilent
         expr: >-
@@ -144,7 +154,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No topic has records, which is not usual at this time.
-          runbook_url: docs/alerts.md#evidencealltopicssilent
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencealltopicssilent'
 
       - alert: EvidenceRecordsRefused
         expr: >-
@@ -156,7 +166,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Records of the flag {{ $labels.flag_key }} are refused: {{ $labels.reason }}."
-          runbook_url: docs/alerts.md#evidencerecordsrefused
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordsrefused'
 
       - alert: EvidenceInternalErrors
         # compares the sums, since `increase` does not see the first record of a series
@@ -165,8 +175,8 @@ groups:
           > (sum(evidence_dead_letters_total{reason="internal"} offset 1h) or vector(0))
         labels: {severity: ticket}
         annotations:
-          summary: Records met a bug of this software.
-          runbook_url: docs/alerts.md#evidenceinternalerrors
+          summary: Records triggered an internal error.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceinternalerrors'
 
       - alert: EvidenceWrongPartitioner
         expr: >-
@@ -177,7 +187,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the records are in the wrong partition, by {{ $labels.partitioner }}."
-          runbook_url: docs/alerts.md#evidencewrongpartitioner
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencewrongpartitioner'
 
       - alert: EvidenceRecordsLate
         expr: >-
@@ -187,7 +197,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the records came after their window had closed."
-          runbook_url: docs/alerts.md#evidencerecordslate
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordslate'
 
       - alert: EvidenceExposuresMissing
         expr: >-
@@ -197,7 +207,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the records have no exposure of their unit."
-          runbook_url: docs/alerts.md#evidenceexposuresmissing
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexposuresmissing'
 
       - alert: EvidenceFactsDoubtful
         expr: >-
@@ -208,7 +218,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the facts of {{ $labels.flag_key }} are marked {{ $labels.mark }}."
-          runbook_url: docs/alerts.md#evidencefactsdoubtful
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencefactsdoubtful'
 
   - name: a release does harm
     rules:
@@ -223,7 +233,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }}: {{ $labels.rule }} fires{{ with $labels.variation }} for {{ . }}{{ end }}{{ with $labels.segment }} in {{ . }}{{ end }}."
-          runbook_url: docs/alerts.md#evidencerollbacksignal
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbacksignal'
+          dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
 
       - alert: EvidenceTelemetryMissing
         expr: >-
@@ -235,4 +246,5 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.flag_key }}{{ with $labels.variation }} has no telemetry for {{ . }}{{ else }} has no telemetry{{ end }}, by the rule {{ $labels.rule }}."
-          runbook_url: docs/alerts.md#evidencetelemetrymissing
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetelemetrymissing'
+          dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'

@@ -4,6 +4,8 @@
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
+  external_labels:
+    evidence_url: http://localhost:8080 # where on-call reaches `evidence serve`; alerts link to it
 
 rule_files:
   - alerts.yml

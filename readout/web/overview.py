@@ -1,64 +1,90 @@
-"""The page that lists all flags of a lake."""
+"""The overview of all flags: its rows, which are also its JSON, and its page."""
 
-from collections.abc import Mapping
-from datetime import datetime
-from typing import Final, NamedTuple
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import date, datetime
+from typing import Final, Literal
 
-import duckdb
-
-from contracts.errors import EvidenceError, FilesReplaced
 from readout import words
-from readout.lake import dead_letters, observed_in
-from readout.population import flag_keys
-from readout.readout import readout
 from readout.result import Readout
-from readout.web.page import from_template
-from signals.store import SignalStore
-from sinks.storage import open_storage
-from sinks.views import explained, reading
+from readout.web.dead_letters import DeadLetterCount
+from readout.web.site import render
+from signals.signal import Signal
 
-_URGENCY: Final = ("roll_back", "pause", "unreadable", "expand", "continue", None)
+_URGENCY: Final = ("roll_back", "pause", "unreadable", "expand", "continue", "pending", "ready")
+"""Proposals, and the status of flags without one."""
 
 
-class _Flag(NamedTuple):
-    """A flag in the list: its readout, or else why there is none."""
+@dataclass(frozen=True, slots=True)
+class SignalLink:
+    """A signal that is open, or that awaits an acknowledgement."""
 
-    key: str
-    dead_letters: Mapping[str, int]
+    id: str
+    rule: str
+    summary: str
+
+
+@dataclass(frozen=True, slots=True)
+class FlagRow:
+    """A flag in the overview."""
+
+    flag_key: str
+    status: Literal["ready", "pending", "unreadable"]
+    headline: str
+    reason: str = ""
+    error: str | None = None
+    """Why the readout, or its last refresh, has failed."""
+    as_of: datetime | None = None
+    proposal: str | None = None
+    next_step: str | None = None
+    state: str | None = None
+    owner: str | None = None
+    decision_date: date | None = None
+    units: int | None = None
+    dead_letters: Mapping[str, int] = field(default_factory=dict)
     """By reason."""
-    readout: Readout | None
-    problem: str = ""
+    signals: Sequence[SignalLink] = ()
 
     @property
-    def proposal(self) -> str | None:
-        return self.readout.proposal if self.readout else "unreadable"
-
-    @property
-    def signals(self) -> int:
-        """Rollback signals that keep a variation from being expanded."""
-        return sum(signal.recent for signal in self.readout.signals) if self.readout else 0
+    def needs_decision(self) -> bool:
+        step = self.proposal or self.next_step
+        return bool(self.signals) or self.status == "unreadable" or step not in {"continue", None}
 
 
-def overview(lake: str, now: datetime) -> str:
-    """Return the page: the flags that need a decision first."""
+def summarize(readout: Readout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
+    """Return the row of a flag, without signals."""
+    by_reason = Counter[str]()
+    for count in dead_letters:
+        by_reason[count.reason] += count.records
+    return FlagRow(
+        flag_key=readout.flag_key,
+        status="ready",
+        headline=words.headline(readout),
+        reason=words.brief(readout),
+        as_of=readout.as_of,
+        proposal=readout.proposal,
+        next_step=getattr(readout, "next_step", None),
+        state=next((step.state for step in readout.ladder if step.current), None),
+        owner=readout.decision.owner,
+        decision_date=readout.decision.date,
+        units=sum(readout.units.values()),
+        dead_letters=dict(by_reason),
+    )
 
-    def read(connection: duckdb.DuckDBPyConnection) -> list[_Flag]:
-        signals, letters = SignalStore(open_storage(lake)).all(), dead_letters(connection)
-        found = []
-        for key in flag_keys(connection):
-            of_flag = letters.get(key, {})
-            try:
-                found.append(_Flag(key, of_flag, readout(observed_in(connection, signals, key, now))))
-            except (EvidenceError, duckdb.Error) as error:
-                cause = error if isinstance(error, EvidenceError) else explained(lake, error)
-                if isinstance(cause, FilesReplaced):
-                    raise cause from None  # all flags are read again
-                found.append(_Flag(key, of_flag, None, str(cause)))
-        return found
 
-    with reading(lake, read) as flags:
-        flags.sort(key=lambda flag: (not flag.signals, _URGENCY.index(flag.proposal), flag.key))
-        waiting = sum(flag.proposal not in {"continue", None} for flag in flags)
-        lead = f"{waiting} of {len(flags)} need a decision." if flags else "The lake has no flags yet; start a worker."
-        at = now.isoformat(" ", "minutes")[:16] + " UTC"
-        return from_template("overview.html", flags=flags, lead=lead, lake=lake, at=at, words=words)
+def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagRow]:
+    """Return the rows with these signals, which may be newer than their readouts; the most urgent row is first."""
+    links: dict[str, list[SignalLink]] = {}
+    for signal in signals:
+        links.setdefault(signal.flag_key, []).append(SignalLink(signal.id, signal.rule, signal.summary))
+
+    def rank(row: FlagRow) -> tuple[bool, bool, int, str]:
+        return not row.signals, not row.needs_decision, _URGENCY.index(row.proposal or row.status), row.flag_key
+
+    return sorted((replace(row, signals=links.get(row.flag_key, ())) for row in rows), key=rank)
+
+
+def overview_page(rows: Sequence[FlagRow], now: datetime) -> str:
+    """Return the page of the rows."""
+    return render("overview.html", "./", rows=rows, now=now)

@@ -55,6 +55,10 @@ class ContractStore:
             self._contracts[version] = contract
         return self._contracts[version]
 
+    def versions(self) -> list[str]:
+        """Return the versions of all stored contracts."""
+        return [PurePosixPath(name).stem for name in self._storage.list(_TEXTS)]
+
     def releases(self) -> Sequence[Release]:
         """Return all releases, oldest first."""
         for name in self._storage.list(_RELEASES):

@@ -16,7 +16,7 @@ from sinks.committing.archives import SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
-from sinks.formats.file_index import ANY_FLAG, NO_FLAG, flag_tag
+from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.tables import day_of
 from sinks.storage import WAY_OUT, Storage, parallel
 
@@ -44,6 +44,17 @@ class Snapshot:
     """The table files among them that do not exist."""
     unaccounted: int
     """The number of records, of all flags, by which the manifests' totals differ from the rows of their files."""
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The table files that a question needs which is about records alone, not about metrics."""
+
+    tables: Collection[str]
+    flag: str | None = None
+    """Only files that may have rows of this flag."""
+    since: int = 0
+    """Only files of the day of this time in µs, and of later days."""
 
 
 def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0) -> Snapshot:
@@ -75,6 +86,18 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     return Snapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
 
 
+def select_tables(storage: Storage, selection: Selection) -> Snapshot:
+    """Return a snapshot of some table files, without contracts and segments."""
+    manifests = newest_manifests(storage)
+    listed = _list_files(storage, manifests)
+    is_wanted = pc.field("table").isin([*selection.tables]) & _is_since(selection.since)
+    if selection.flag is not None:
+        is_wanted &= _may_have(selection.flag)
+    files = _as_files(listed.filter(is_wanted))
+    files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
+    return Snapshot(selection.flag, manifests, (), files, (), missing, _count_unaccounted(manifests, listed))
+
+
 def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str]:
     """Return those of the flags that may have events since a time in µs, by the manifests alone."""
     manifests = newest_manifests(storage)
@@ -98,7 +121,7 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
         named = {*manifest.live(), *file_list(storage, manifest)["name"].to_pylist()}
         for name in names:
             if name in named and not storage.exists(name):
-                others = f" ({len(names) - 1:,} more missing: evidence status)" if len(names) > 1 else ""
+                others = f" ({len(names) - 1:,} more are missing)" if len(names) > 1 else ""
                 return DamagedFile(f"{name} is missing, manifest {manifest.seq} names it{others}; {WAY_OUT}")
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
 
@@ -114,15 +137,19 @@ def _is_since(time: int) -> pc.Expression:
     return directory >= f"dt={to_datetime(time).date()}"
 
 
+def _may_have(flag: str | None) -> pc.Expression:
+    """Return the condition for table files that may have rows of a flag, or rows without one."""
+    tags = pc.coalesce(pc.field("flag_tags"), ANY_FLAG)  # older lakes have no tags
+    return pc.match_substring(tags, flag_tag(flag)) | (tags == ANY_FLAG)
+
+
 def _as_files(listed: pa.Table) -> list[FileRef]:
     return [FileRef(**row) for row in listed.drop_columns("columns").to_pylist()]
 
 
 def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], window: int) -> list[FileRef]:
     """Return the files with rows of a flag, and those with records that name no flag from the time that it ran."""
-    tags = pc.coalesce(pc.field("flag_tags"), ANY_FLAG)  # older lakes have no tags
-    may_have_flag = pc.match_substring(tags, flag_tag(flag)) | (tags == ANY_FLAG)
-    is_own = may_have_flag & (pc.field("table") != "unit_events")
+    is_own = _may_have(flag) & (pc.field("table") != "unit_events")
     own = _as_files(listed.filter(is_own))
 
     times = [day_of(file) + offset for file in own for offset in (0, DAY)]
@@ -133,7 +160,7 @@ def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], w
     since = min(times) - _MARGIN
     until = max(times) + window + _MARGIN
 
-    without_flag = _as_files(listed.filter(~is_own & (pc.match_substring(tags, NO_FLAG) | (tags == ANY_FLAG))))
+    without_flag = _as_files(listed.filter(~is_own & _may_have(None)))
     return own + [file for file in without_flag if _may_overlap(file, since, until)]
 
 

@@ -22,6 +22,7 @@ from operations.status import (
 )
 from pipeline.settings import Settings
 from pipeline.write.checkpoint import first_manifest
+from signals.rule_progress import RuleProgress
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
@@ -255,3 +256,14 @@ def test_watching_refreshes_until_it_is_stopped(tmp_path: Path, monkeypatch: pyt
     assert [partition.state for partition in found.partitions] == ["moves"]
     assert isinstance(console.file, io.StringIO)
     assert "No Kafka broker answers at 127.0.0.1:1" in console.file.getvalue()
+
+
+def test_the_screen_names_flags_whose_rules_are_behind() -> None:
+    rules = [RuleProgress("a", "window", NOON - MINUTE), RuleProgress("b", "window", NOON - HOUR)]
+    rules += [RuleProgress("a", "segment", NOON - HOUR), RuleProgress("b", "segment", None)]
+    console = Console(file=io.StringIO(), width=200)
+    console.print(screen(Status(NOON, "lake", "id", "group", "brokers", [], [], [], {}, rules=rules)))
+    text = " ".join(console.file.getvalue().split())
+    assert "Rollback rules are behind b →" in text
+    assert "window rules evaluated up to 1 h ago: b evaluated up to 1 min ago: a" in text
+    assert "segment rules not evaluated yet: b evaluated up to 1 h ago: a" in text

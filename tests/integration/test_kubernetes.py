@@ -37,10 +37,9 @@ def kustomization(manifests: Path) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def resources(manifests: Path, kustomization: dict[str, Any]) -> dict[str, Any]:
-    """Give all resources by kind."""
-    return {
-        each["kind"]: each for file in kustomization["resources"] for each in documents((manifests / file).read_text())
-    }
+    """Give the resources of the workers by kind."""
+    files = [file for file in kustomization["resources"] if file != "serve.yaml"]
+    return {each["kind"]: each for file in files for each in documents((manifests / file).read_text())}
 
 
 def documents(text: str) -> Iterator[dict[str, Any]]:
@@ -125,6 +124,28 @@ def test_commands_run(
         process.send_signal(signal.SIGTERM)
         assert process.wait(pod["terminationGracePeriodSeconds"]) == 0, log.read_text()
     assert open_storage(bucket_lake).exists("lake.json")
+
+
+def test_the_pages_need_a_password(manifests: Path, kustomization: dict[str, Any], tmp_path: Path) -> None:
+    assert "serve.yaml" in kustomization["resources"]
+    deployment, service = documents((manifests / "serve.yaml").read_text())
+    assert_valid(deployment)
+    assert_valid(service)
+    pod = deployment["spec"]["template"]
+    assert service["spec"]["selector"] == pod["metadata"]["labels"]
+
+    (container,) = pod["spec"]["containers"]
+    port = str(free_port())
+    arguments = [*container["args"], "--host", "127.0.0.1", "--port", port]
+    password = container["env"][0]["name"]
+    variables = {"EVIDENCE_LAKE": str(tmp_path)}
+    assert run(variables | {password: ""}, *arguments).returncode == 2
+    with running(variables | {password: "secret"}, *arguments, log=tmp_path / "log") as process:
+        for name in ("livenessProbe", "readinessProbe"):
+            until(partial(answers, port, container[name]["httpGet"]["path"]), STARTED_S, name)
+        assert not answers(port, "/docs/alerts")
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(30) == 0
 
 
 def literals(kustomization: dict[str, Any]) -> dict[str, str]:

@@ -41,6 +41,22 @@ tests:
       - {series: 'evidence_topic_partitions{instance="b"}', values: 12x10}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidencePartitionsUnowned",alertstate="firing"}', eval_time: 8m}]
 
+  - name: EvidenceRulesBehind fires for rules that stand still, not for hourly ones, and links to its runbook
+    interval: 1m
+    external_labels: {evidence_url: "https://tools.example.com/evidence"}
+    input_series:
+      - {series: 'evidence_rules_lag_seconds{flag_key="route",rules="window"}', values: 60+60x20}
+      - {series: 'evidence_rules_lag_seconds{flag_key="route",rules="segment"}', values: 3600+60x20}
+    alert_rule_test:
+      - {alertname: EvidenceRulesBehind, eval_time: 12m}
+      - alertname: EvidenceRulesBehind
+        eval_time: 19m
+        exp_alerts:
+          - exp_labels: {flag_key: route, rules: window, severity: page}
+            exp_annotations:
+              summary: The window rules of route are 20m 0s behind.
+              runbook_url: https://tools.example.com/evidence/docs/alerts.md#evidencerulesbehind
+
   - name: EvidenceCheckpointOverdue fires
     interval: 1m
     input_series: [{series: 'evidence_checkpoint_age_seconds{instance="a",partition="3"}', values: 0+60x20}]
@@ -182,7 +198,7 @@ tests:
           - exp_labels: {severity: page, flag_key: route, reason: schema_violation}
             exp_annotations:
               summary: "Records of the flag route are refused: schema_violation."
-              runbook_url: docs/alerts.md#evidencerecordsrefused
+              runbook_url: http://localhost:8080/docs/alerts.md#evidencerecordsrefused
   - name: EvidenceRecordsRefused keeps quiet for single records and for late ones
     interval: 1m
     input_series:

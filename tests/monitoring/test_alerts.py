@@ -8,11 +8,13 @@ import pytest
 import yaml
 
 from pipeline.telemetry.metrics import METRICS
+from readout.web.manual import manual_page
 from tests.conftest import missing
 from tests.monitoring.prometheus import ALERTS, PrometheusMissing, promtool, sixty_times_faster
 from tests.pages import docs
 
 CASES: Final = [Path(__file__).with_name(name) for name in ("alerts.yml", "silence.yml")]
+SERVER: Final = '{{ or $externalLabels.evidence_url "http://localhost:8080" }}'
 PAGE: Final = docs("alerts")
 RULES: Final[dict[str, dict[str, Any]]] = {
     rule["alert"]: rule
@@ -52,7 +54,8 @@ def test_each_alert_has_a_chapter_that_says_what_it_means_and_what_to_type() -> 
     chapters = dict(re.findall(r"^## (Evidence\w+)\n\n(.*?)(?=^##|\Z)", PAGE, re.MULTILINE | re.DOTALL))
     assert list(chapters) == list(RULES)
     for alert, rule in RULES.items():
-        assert rule["annotations"]["runbook_url"] == f"docs/alerts.md#{alert.lower()}"
+        assert rule["annotations"]["runbook_url"] == f"{SERVER}/docs/alerts.md#{alert.lower()}"
+        assert f'id="{alert.lower()}"' in manual_page("alerts")
         meaning, steps = chapters[alert].split("\n\n", 1)
         assert meaning
         assert re.search(r"^\d\. .*`(evidence|curl|df|du) ", steps, re.MULTILINE), alert

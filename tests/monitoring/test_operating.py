@@ -43,6 +43,8 @@ def typed(pages: str) -> list[str]:
 @pytest.mark.parametrize("line", typed(ALL_PAGES))
 def test_commands_exist(line: str) -> None:
     _, name, *words = re.sub(r'"[^"]*"', "SQL", line).split()
+    if words and f"{name} {words[0]}" in COMMANDS:
+        name += f" {words.pop(0)}"
     assert name in COMMANDS
     command = load_command(name)
     while words and hasattr(command, "commands"):

@@ -3,7 +3,6 @@
 import json
 import re
 import shutil
-import threading
 import time
 import urllib.error
 import urllib.request
@@ -14,10 +13,8 @@ from typing import Any
 
 import pytest
 from msgspec import convert
-from playwright.sync_api import ConsoleMessage, Page, sync_playwright
 from rich.console import Console
 
-from cli.serve import server
 from readout import words
 from readout.result import FullReadout
 from readout.terminal import rendered
@@ -25,9 +22,9 @@ from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import open_storage
 from tests.commands import run
-from tests.conftest import missing
 from tests.readout.lakes import experiment, written
 from tests.released.interface import assert_fields_kept
+from tests.served import served
 from tests.signals.test_signal import SIGNAL
 
 
@@ -149,12 +146,8 @@ def test_a_missing_bucket_is_no_lake(bucket_lake: str) -> None:
 @pytest.fixture(scope="module")
 def address(lake: Path) -> Iterator[str]:
     """Serve the lake's pages."""
-    with server("127.0.0.1", 0, str(lake)) as listening:
-        thread = threading.Thread(target=listening.serve_forever)
-        thread.start()
-        yield f"http://127.0.0.1:{listening.server_port}/"
-        listening.shutdown()
-        thread.join()
+    with served(lake) as listening:
+        yield listening
 
 
 @pytest.mark.parametrize(
@@ -162,7 +155,7 @@ def address(lake: Path) -> Iterator[str]:
     [
         pytest.param("typo", None, 404, id="no such flag"),
         pytest.param("?unit=typo", None, 404, id="no such unit"),
-        pytest.param("", b"x", 501, id="not read-only"),
+        pytest.param("", b"x", 405, id="not read-only"),
     ],
 )
 def test_the_server_refuses_other_requests_than_for_its_pages(
@@ -182,24 +175,12 @@ def test_an_address_that_the_server_cannot_use_is_one_line(address: str, lake: P
     assert ended.stderr.startswith("evidence: cannot listen on ")
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    """Start Debian's Chromium without a window."""
-    program = shutil.which("chromium")
-    if program is None:
-        missing("chromium is missing; install Debian's package chromium")
-    with sync_playwright() as playwright:
-        chromium = playwright.chromium.launch(executable_path=program)
-        yield chromium
-        chromium.close()
-
-
 @pytest.mark.parametrize("width", [390, 1200])
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_the_readout_opens_by_keyboard_on_any_screen(browser: Any, address: str, scheme: str, width: int) -> None:
     """The page must fit on a phone, follow the colour scheme, and log nothing to the console."""
-    page: Page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800})
-    messages: list[ConsoleMessage] = []
+    page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800})
+    messages = []
     page.on("console", messages.append)
     page.goto(address)
     page.keyboard.press("Tab")

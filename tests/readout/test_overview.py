@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 
 from contracts.flags import load_contract
-from readout.web.overview import overview
 from tests.pipeline.lab import Lab
 from tests.readout.lakes import BEGIN, FLAG, joined
+from tests.served import overview
 
 
 @pytest.mark.parametrize(("too_large", "of_eight"), [(1e300, 2), (1.7e308, 8)])
@@ -28,8 +28,8 @@ def test_a_flag_that_cannot_be_read_does_not_hide_the_others(tmp_path, too_large
             done = {"event": "done", "resolved": True, "cost": largest if number % 8 < of_eight else 0.1}
             lab.publish("exposures", json.dumps({**of, **shown, "timestamp": at}).encode())
             lab.publish("outcomes", json.dumps({**of, **done, "timestamp": at}).encode())
-    shown = overview(str(joined(tmp_path, lab)), BEGIN + timedelta(days=5))
-    assert re.findall('href="/([a-z]+)"', shown) == ["broken", "sound"], "what needs somebody comes first"
+    shown = overview(joined(tmp_path, lab))
+    assert re.findall('href="[.]/([a-z]+)"', shown) == ["broken", "sound"], "what needs somebody comes first"
     assert "Cannot be read" in shown
     assert "the values of cost are too large to compare" in shown
     assert "Continue the test" in shown

@@ -13,7 +13,6 @@ from operations.demo.traffic import HarmName
 from readout import signal_words as words
 from readout.lake import observe
 from readout.readout import readout
-from readout.web.overview import overview
 from readout.web.page import page
 from signals.backtest import History, backtest, latest_contract, read_history
 from signals.detectors import detectors_of
@@ -25,6 +24,7 @@ from sinks.views import connect
 from tests.cli.signals.lakes import BEGIN, CONTRACT, HARM, MINUTE, written
 from tests.pages import Terminal, exchanges, rehearse
 from tests.readout import lakes as experiments
+from tests.served import overview
 from tests.signals.test_signal import SIGNAL
 
 Json = Mapping[str, Any]
@@ -154,7 +154,7 @@ def test_the_readout_shows_signals_before_the_first_metric_window_has_closed(tmp
     SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": CONTRACT.flag_key, "time": BEGIN}))
     shown = page(readout(observe(lake, CONTRACT.flag_key, now)))
     assert SIGNAL.summary in shown
-    assert "1 of 1 need a decision" in overview(str(lake), now)
+    assert "1 of 1 need a decision" in overview(lake)
 
 
 def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:

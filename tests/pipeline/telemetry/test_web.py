@@ -34,7 +34,7 @@ async def serving(state: WorkerState | None = None) -> AsyncIterator[int]:
     try:
         yield port
     finally:
-        server.close()
+        await server.close()
 
 
 async def get(port: int, path: str, method: str = "GET") -> tuple[int, str, str]:

@@ -10,7 +10,6 @@ from typing import Final
 import pytest
 
 from cli.main import main
-from cli.serve import unit_page
 from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
@@ -18,6 +17,7 @@ from contracts.fates import UNJOINED_REASONS
 from readout.unit.path import about_unknown, path_in, path_of
 from readout.unit.result import PathOfUnit
 from readout.unit.words import REASONS, headline
+from readout.web.unit import unit_page
 from sinks.committing.commit import recover
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.retention import Keep, Retention

@@ -1,0 +1,62 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: evidence-serve
+spec:
+  replicas: 1 # each replica computes all readouts itself
+  selector:
+    matchLabels: &labels
+      app.kubernetes.io/name: evidence
+      app.kubernetes.io/component: serve
+  template:
+    metadata:
+      labels: *labels
+    spec:
+      serviceAccountName: evidence # an account that can only list and read the bucket is enough
+      enableServiceLinks: false # they would set EVIDENCE_SERVE_PORT, which is no setting
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: serve
+          image: evidence-pipeline
+          args: [serve, --host, 0.0.0.0, --port, "8080", --require-password]
+          envFrom:
+            - configMapRef: {name: evidence}
+            - secretRef: {name: evidence, optional: true}
+          env:
+            - name: EVIDENCE_SERVE_PASSWORD # the pod does not start without this secret
+              valueFrom: {secretKeyRef: {name: evidence-serve, key: password}}
+            - {name: EVIDENCE_LOG_FORMAT, value: json}
+          ports:
+            - {name: http, containerPort: 8080}
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /healthz, port: http}
+            timeoutSeconds: 5
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources: # two readouts can run at a time, and one of a very large flag takes up to 2 GB
+            requests: {cpu: 500m, memory: 2Gi, ephemeral-storage: 8Gi}
+            limits: {memory: 5Gi}
+          volumeMounts:
+            - {name: scratch, mountPath: /tmp}
+      volumes:
+        - name: scratch
+          emptyDir: {sizeLimit: 8Gi}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: evidence-serve # put an Ingress with TLS in front: browsers send the password with each request
+spec:
+  selector:
+    app.kubernetes.io/name: evidence
+    app.kubernetes.io/component: serve
+  ports:
+    - {name: http, port: 80, targetPort: http}

@@ -1,0 +1,1 @@
+"""The server of `evidence serve`. `readout.web` renders its pages."""

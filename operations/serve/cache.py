@@ -1,0 +1,76 @@
+"""Results that are computed in a thread, and served from memory while the next one is computed."""
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor
+from datetime import UTC, datetime
+from typing import Generic, TypeVar
+
+from contracts.errors import EvidenceError, FilesReplaced, StorageUnavailable
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+
+class Cached(Generic[_T]):
+    """The last result of a computation, of which at most one runs at a time. Use it in one event loop."""
+
+    def __init__(self, compute: Callable[[], _T]) -> None:
+        self._compute = compute
+        self._running: asyncio.Task[None] | None = None
+        self._attempted_at = -math.inf  # monotonic seconds
+        self._is_outdated = False
+        self.value: _T | None = None
+        """It stays through an outage of the storage. Any other error removes it, since it may be wrong by now."""
+        self.error: EvidenceError | None = None
+        """Why the last attempt has failed."""
+        self.computed_at = datetime.now(UTC)
+        """When the computation of the value began."""
+
+    @property
+    def staleness(self) -> float:
+        """Seconds since the last attempt ended; infinite before the first one, and after `invalidate`."""
+        return math.inf if self._is_outdated else time.monotonic() - self._attempted_at
+
+    def invalidate(self) -> None:
+        """Make a refresh due."""
+        self._is_outdated = True
+
+    def refresh(self, executor: Executor) -> asyncio.Future[None]:
+        """Start the computation unless it is running; return a future of its end, which callers may cancel."""
+        if self._running is None or self._running.done():
+            self._running = asyncio.ensure_future(self._run(executor))
+        return asyncio.shield(self._running)
+
+    async def get(self, executor: Executor, fresh_s: float) -> _T:
+        """Return the value, and refresh it if it is stale. Waits only if there is none; raises the last error then."""
+        if self.staleness > fresh_s:
+            refreshed = self.refresh(executor)
+            if self.value is None:
+                await refreshed
+        if self.value is None:
+            raise (self.error or EvidenceError("there is no result yet")).with_traceback(None)
+        return self.value
+
+    async def _run(self, executor: Executor) -> None:
+        began = datetime.now(UTC)
+        self._is_outdated = False
+        try:
+            self.value = await asyncio.get_running_loop().run_in_executor(executor, self._compute)
+        except (StorageUnavailable, FilesReplaced) as error:
+            self.error = error
+        except EvidenceError as error:
+            self.value = None
+            self.error = error
+        except Exception:
+            log.exception("a page cannot be computed")
+            self.value = None
+            self.error = EvidenceError("an internal error occurred; see the server's log")
+        else:
+            self.error = None
+            self.computed_at = began
+        self._attempted_at = time.monotonic()

@@ -1,0 +1,76 @@
+"""Reads from the lake what the server shows. Every function blocks, so the server calls them in threads."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+import msgspec
+
+from readout.lake import observe
+from readout.readout import readout
+from readout.web.dead_letters import count_dead_letters
+from readout.web.overview import FlagRow, summarize
+from readout.web.page import page
+from signals.signal import Signal
+from signals.store import Review, SignalStore
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.lineage import read_lake
+from sinks.storage import open_storage
+
+
+@dataclass(frozen=True, slots=True)
+class Catalog:
+    """What has a page. Requests for anything else are answered without reading the lake."""
+
+    experiments: Mapping[str, set[str | None]]
+    """The experiment keys of each flag."""
+    signals: Mapping[str, Signal]
+    """By ID, oldest first."""
+    reviews: Mapping[str, Review]
+
+    def urgent_signals(self, now: int) -> list[Signal]:
+        """Return the signals that are open or await an acknowledgement, newest first."""
+        waiting = {key for key, review in self.reviews.items() if review.acknowledgement is None}
+        return [signal for signal in [*self.signals.values()][::-1] if signal.is_open(now) or signal.id in waiting]
+
+    def changed_flags(self, before: "Catalog") -> set[str]:
+        """Return the flags with a signal that was raised, ended or acknowledged since an earlier catalog."""
+        return {
+            signal.flag_key
+            for key, signal in self.signals.items()
+            if signal != before.signals.get(key) or self.reviews.get(key) != before.reviews.get(key)
+        }
+
+
+class CatalogReader:
+    """Reads the catalog of a lake; after the first time, that takes little more than some listings."""
+
+    def __init__(self, lake: str) -> None:
+        self._storage = open_storage(lake)
+        self._contracts = ContractStore(self._storage)
+        self._signals = SignalStore(self._storage)
+
+    def read(self) -> Catalog:
+        """Return the current catalog. Raises LakeError, DamagedFile or StorageUnavailable."""
+        read_lake(self._storage)
+        experiments: dict[str, set[str | None]] = {}
+        for contract in map(self._contracts.load, self._contracts.versions()):
+            experiments.setdefault(contract.flag_key, set()).add(contract.experiment_key)
+        signals = {signal.id: signal for signal in self._signals.all()}
+        return Catalog(experiments, signals, self._signals.reviews())
+
+
+@dataclass(frozen=True, slots=True)
+class RenderedReadout:
+    """A readout in each form that is served."""
+
+    html: str
+    json: bytes
+    row: FlagRow
+
+
+def render_readout(lake: str, flag_key: str, experiment: str | None = None) -> RenderedReadout:
+    """Compute the readout of a flag's current experiment, or of an earlier one. Raises what `observe` raises."""
+    result = readout(observe(lake, flag_key, datetime.now(UTC), experiment=experiment))
+    row = summarize(result, count_dead_letters(lake, flag_key))
+    return RenderedReadout(page(result, home="./"), msgspec.json.encode(result), row)

@@ -1,0 +1,187 @@
+"""The paths of the server, and the response to each."""
+
+import asyncio
+import re
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from http import HTTPStatus
+from typing import Any, Final
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
+from operations.serve.cache import Cached
+from operations.serve.content import RenderedReadout
+from operations.serve.site import FRESH_S, Site
+from pipeline.clock import Clock
+from readout.web.dead_letters import dead_letters_page
+from readout.web.manual import manual_page, manual_pages
+from readout.web.overview import FlagRow, by_urgency, overview_page
+from readout.web.signals import signal_page, signals_page
+from readout.web.site import path_segment, render, with_age
+from readout.web.unit import unit_page
+from signals.explanation import explanation
+
+_FIRST_OVERVIEW_S: Final = 10.0
+"""How long the first overview waits for readouts, before it shows the others as pending."""
+
+_CHART_S: Final = 3.0
+"""How long a signal's page waits for its chart. What to do is more urgent, and needs no query."""
+
+_PENDING_RELOAD: Final = "5"  # seconds
+_SIGNAL_ID: Final = re.compile(r"[0-9a-f]{8,16}")
+
+
+class Routes:
+    """The handlers of all paths below a prefix, which is empty or begins with a slash."""
+
+    def __init__(self, site: Site, prefix: str, trace_url: str | None) -> None:
+        self._site = site
+        self._prefix = prefix
+        self._trace_url = trace_url
+
+    def add_to(self, app: web.Application) -> None:
+        """Add all paths to the application, and answer errors with a page or with JSON."""
+        handlers = {
+            "/": self._overview,
+            "/api/overview": self._overview_json,
+            "/api/readouts/{flag:.+}": self._readout_json,
+            "/signals/": self._signals,
+            "/signals/{id}": self._signal,
+            "/dead-letters/{flag:[^/]+}": self._dead_letters,
+            "/docs/{page}": self._manual,
+            "/{flag:.+}": self._readout,
+        }
+        for path in {"/healthz", f"{self._prefix}/healthz"}:
+            app.router.add_get(path, health)
+        for path, handler in handlers.items():
+            app.router.add_get(self._prefix + path, handler)
+        if self._prefix:
+            app.router.add_get(self._prefix, self._add_slash)
+        app.middlewares.append(self._explain_errors)
+
+    async def _overview(self, request: web.Request) -> web.Response:
+        if unit_id := request.query.get("unit", "").strip():
+            return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._trace_url)))
+        rows = await self._rows()
+        response = _aged(overview_page(rows, datetime.now(UTC)), self._site.catalog)
+        is_pending = any(row.status == "pending" for row in rows)
+        response.headers["Refresh"] = _PENDING_RELOAD if is_pending else f"{FRESH_S:.0f}"
+        return response
+
+    async def _overview_json(self, _: web.Request) -> web.Response:
+        rows = await self._rows()
+        catalog = self._site.catalog
+        return _json(msgspec.json.encode({"as_of": catalog.computed_at, "flags": rows}), catalog)
+
+    async def _rows(self) -> list[FlagRow]:
+        entries = await self._site.all_readouts(_FIRST_OVERVIEW_S)
+        catalog = await self._site.current_catalog()
+        rows = [_row(flag_key, entry) for flag_key, entry in entries.items()]
+        return by_urgency(rows, catalog.urgent_signals(Clock().now()))
+
+    async def _readout(self, request: web.Request) -> web.Response:
+        flag_key = request.match_info["flag"]
+        if (root := self._root(request)) != "./":  # the page's links are relative to the root
+            flag_key = flag_key.strip("/")
+            await self._site.check_known(flag_key)
+            raise web.HTTPFound(f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}".rstrip("?"))
+        rendered, entry = await self._site.readout(flag_key, request.query.get("experiment") or None)
+        return _aged(rendered.html, entry)
+
+    async def _readout_json(self, request: web.Request) -> web.Response:
+        rendered, entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
+        return _json(rendered.json, entry)
+
+    async def _signals(self, _: web.Request) -> web.Response:
+        catalog = await self._site.current_catalog()
+        now = Clock().now()
+        page = signals_page(catalog.urgent_signals(now), [*catalog.signals.values()], catalog.reviews, now)
+        return _aged(page, self._site.catalog)
+
+    async def _signal(self, request: web.Request) -> web.Response:
+        digits = request.match_info["id"]
+        catalog = await self._site.current_catalog()
+        if _SIGNAL_ID.fullmatch(digits) and not any(key.startswith(digits) for key in catalog.signals):
+            catalog = await self._site.newest_catalog()
+        matches = [signal for key, signal in catalog.signals.items() if key.startswith(digits)]
+        if len(matches) != 1:
+            return self._error(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")
+        (signal,) = matches
+
+        page = partial(signal_page, signal, catalog.reviews.get(signal.id), Clock().now())
+        explain = partial(explanation, self._site.lake, signal)
+        try:
+            about, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
+        except TimeoutError:
+            response = _aged(page("The chart is being computed."), self._site.catalog)
+            response.headers["Refresh"] = _PENDING_RELOAD
+            return response
+        except EvidenceError as error:
+            return _aged(page(f"There is no chart: {error}."), self._site.catalog)
+        return _aged(page(about, self._trace_url), entry)
+
+    async def _dead_letters(self, request: web.Request) -> web.Response:
+        flag_key = request.match_info["flag"]
+        await self._site.check_known(flag_key)
+        compute = partial(dead_letters_page, self._site.lake, flag_key)
+        return _aged(*await self._site.detail(("dead letters", flag_key), compute))
+
+    async def _manual(self, request: web.Request) -> web.Response:
+        name = request.match_info["page"].removesuffix(".md")
+        if name not in manual_pages():
+            return self._error(request, HTTPStatus.NOT_FOUND, "The manual has no such page.")
+        return _html(await asyncio.to_thread(manual_page, name))
+
+    async def _add_slash(self, _: web.Request) -> web.Response:
+        raise web.HTTPFound(f"{self._prefix}/")
+
+    @web.middleware
+    async def _explain_errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        try:
+            return await handler(request)
+        except (UnknownFlag, UnknownUnit) as error:
+            return self._error(request, HTTPStatus.NOT_FOUND, str(error))
+        except EvidenceError as error:
+            return self._error(request, HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+
+    def _error(self, request: web.Request, status: HTTPStatus, text: str) -> web.Response:
+        if request.path.startswith(f"{self._prefix}/api/"):
+            return web.json_response({"error": text}, status=status)
+        title = "Not found" if status == HTTPStatus.NOT_FOUND else "The lake cannot be read"
+        return _html(render("message.html", root=self._root(request), title=title, text=text), status)
+
+    def _root(self, request: web.Request) -> str:
+        """Return the relative link from the requested page to the overview."""
+        depth = request.rel_url.raw_path.count("/") - self._prefix.count("/") - 1
+        return "../" * depth or "./"
+
+
+async def health(_: web.Request) -> web.Response:
+    """Answer while the process works. The lake does not matter: pages and runbooks are needed during its outage."""
+    return web.json_response({"live": True})
+
+
+def _row(flag_key: str, entry: Cached[RenderedReadout]) -> FlagRow:
+    error = str(entry.error) if entry.error else None
+    if entry.value is not None:
+        return replace(entry.value.row, error=error)
+    if error:
+        return FlagRow(flag_key, "unreadable", "Cannot be read", error=error)
+    return FlagRow(flag_key, "pending", "Computing…")
+
+
+def _html(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
+    return web.Response(body=page.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
+
+
+def _aged(page: str, entry: Cached[Any]) -> web.Response:
+    return _html(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
+
+
+def _json(body: bytes, entry: Cached[Any]) -> web.Response:
+    age = max((datetime.now(UTC) - entry.computed_at).total_seconds(), 0)
+    return web.Response(body=body, content_type="application/json", headers={"Age": f"{age:.0f}"})

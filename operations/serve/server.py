@@ -1,0 +1,139 @@
+"""Runs the server: authentication, the request log, and the headers of all responses."""
+
+import asyncio
+import base64
+import hmac
+import logging
+import re
+import signal
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from http import HTTPStatus
+from ipaddress import ip_address
+from typing import Final
+
+from aiohttp import web
+from aiohttp.typedefs import Handler, Middleware
+
+from contracts.errors import SettingsError
+from operations.serve.routes import Routes, health
+from operations.serve.site import Site
+from pipeline.settings import Settings
+from pipeline.telemetry.http_server import HttpServer
+
+log = logging.getLogger(__name__)
+
+MOST_CONNECTIONS: Final = 128
+
+_CLIENT_S: Final = 10.0  # to send a request, and to read the response
+_PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
+_HEADERS: Final = {
+    "Content-Security-Policy": (
+        "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; frame-ancestors 'none'"
+    ),
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-store",
+    "Server": "evidence",
+}
+
+
+async def serve(settings: Settings, host: str, port: int, prefix: str, on_start: Callable[[str], None]) -> None:
+    """Serve until SIGTERM or SIGINT; `on_start` is called with the address of the overview."""
+    stopped = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(stopped.set))
+    async with serving(settings, host, port, prefix) as address:
+        on_start(address)
+        await stopped.wait()
+
+
+@asynccontextmanager
+async def serving(settings: Settings, host: str, port: int, prefix: str = "") -> AsyncIterator[str]:
+    """Serve during the block, and yield the address of the overview. Raises SettingsError."""
+    prefix = f"/{prefix.strip('/')}".rstrip("/")
+    if not _PREFIX.fullmatch(prefix):
+        raise SettingsError(f"--prefix {prefix} is not a plain path; write it like /evidence")
+
+    site = Site(settings.lake)
+    app = web.Application(middlewares=[_log_request, _authentication(settings)])
+    app.on_response_prepare.append(_add_headers)
+    Routes(site, prefix, settings.trace_url).add_to(app)
+    server = HttpServer(app, most_connections=MOST_CONNECTIONS, seconds=_CLIENT_S)
+    try:
+        addresses = await server.start(host, port)
+    except (OSError, UnicodeError) as error:
+        why = getattr(error, "strerror", error)
+        raise SettingsError(f"cannot listen on {host}:{port}: {why}; choose another --port or --host") from None
+
+    warn_if_exposed(settings, [address for address, _ in addresses])
+    _, port = addresses[0]
+    async with site.refreshing():
+        try:
+            yield f"http://{f'[{host}]' if ':' in host else host}:{port}{prefix}/"
+        finally:
+            await server.close()
+
+
+def warn_if_exposed(settings: Settings, addresses: list[str]) -> None:
+    """Log a warning if other hosts can read the pages without a login."""
+    exposed = [address for address in addresses if not ip_address(address).is_loopback]
+    if exposed and not (settings.serve_password or settings.serve_user_header):
+        log.warning(
+            "anyone who can reach %s can read the records of single units; set EVIDENCE_SERVE_PASSWORD, "
+            "or EVIDENCE_SERVE_USER_HEADER behind a login proxy",
+            exposed[0],
+        )
+
+
+def _authentication(settings: Settings) -> Middleware:
+    @web.middleware
+    async def authenticate(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.match_info.handler is health:
+            return await handler(request)
+        if settings.serve_user_header and not request.headers.get(settings.serve_user_header):
+            raise web.HTTPForbidden(text="Open this page through the login proxy.\n")
+        if settings.serve_password and not _has_password(request, settings.serve_password.get_secret_value()):
+            challenge = {"WWW-Authenticate": 'Basic realm="evidence", charset="UTF-8"'}
+            raise web.HTTPUnauthorized(text="Log in with any user name and the team's password.\n", headers=challenge)
+        return await handler(request)
+
+    return authenticate
+
+
+def _has_password(request: web.Request, password: str) -> bool:
+    scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
+    try:
+        _, _, given = base64.b64decode(credentials).partition(b":")
+    except ValueError:
+        return False
+    return scheme.lower() == "basic" and hmac.compare_digest(given, password.encode(errors="surrogateescape"))
+
+
+@web.middleware
+async def _log_request(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Log a request without what may be a unit ID: its query, and its path unless that is a page."""
+    began = time.monotonic()
+    status: int = HTTPStatus.INTERNAL_SERVER_ERROR
+    try:
+        response = await handler(request)
+        status = response.status
+    except web.HTTPException as answer:
+        status = answer.status
+        raise
+    finally:
+        resource = request.match_info.route.resource
+        path = resource.canonical if resource else "-"
+        if status == HTTPStatus.OK:
+            path = request.rel_url.raw_path
+        if "unit" in request.query:
+            path += "?unit=***"
+        level = logging.DEBUG if request.match_info.handler is health else logging.INFO
+        log.log(level, "%s %s %s %d %.3f s", request.remote, request.method, path, status, time.monotonic() - began)
+    return response
+
+
+async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
+    response.headers.update(_HEADERS)

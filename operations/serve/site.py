@@ -1,0 +1,138 @@
+"""Keeps the content of all pages in memory, and refreshes it in the background."""
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncIterator, Callable, Hashable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from contracts.errors import StorageUnavailable, UnknownFlag
+from operations.serve.cache import Cached
+from operations.serve.content import Catalog, CatalogReader, RenderedReadout, render_readout
+
+FRESH_S: Final = 60.0
+"""A page is computed at most this often, for any number of viewers."""
+
+CATALOG_S: Final = 10.0
+"""Between two looks for new flags and signals."""
+
+_WATCHED_S: Final = 600.0
+"""For this long after a request, all readouts are kept fresh."""
+
+_UNWATCHED_S: Final = 3_600.0
+"""Between two refreshes of a readout otherwise."""
+
+_RETRY_S: Final = 1.0
+_MOST_LOOKUPS: Final = 8
+
+_T = TypeVar("_T")
+
+
+class Site:
+    """The content of a lake's pages. Each kind of work has its own thread, so that no kind waits for another."""
+
+    def __init__(self, lake: str) -> None:
+        self.lake = lake
+        self.catalog = Cached(CatalogReader(lake).read)
+        self._readouts: dict[tuple[str, str | None], Cached[RenderedReadout]] = {}
+        self._details: dict[Hashable, Cached[Any]] = {}
+        self._threads = {
+            name: ThreadPoolExecutor(1, name) for name in ("catalog", "background", "viewed", "details", "lookups")
+        }
+        self._lookups = asyncio.Semaphore(_MOST_LOOKUPS)
+        self._viewed_at = -math.inf
+        self._is_warm = asyncio.Event()
+
+    @asynccontextmanager
+    async def refreshing(self) -> AsyncIterator[None]:
+        """Refresh the catalog and the readouts during the block."""
+        tasks = [asyncio.ensure_future(work) for work in (self._refresh_catalog(), self._refresh_readouts())]
+        try:
+            yield
+        finally:
+            for task in tasks:
+                task.cancel()
+            for thread in self._threads.values():
+                thread.shutdown(wait=False, cancel_futures=True)
+
+    async def current_catalog(self) -> Catalog:
+        """Return the catalog; raises why there is none."""
+        return await self.catalog.get(self._threads["catalog"], math.inf if self.catalog.value else _RETRY_S)
+
+    async def newest_catalog(self) -> Catalog:
+        """Return a catalog that is at most a second old, for the link to a signal that was just raised."""
+        if self.catalog.staleness > _RETRY_S:
+            await self.catalog.refresh(self._threads["catalog"])
+        return await self.current_catalog()
+
+    async def check_known(self, flag_key: str, experiment: str | None = None) -> None:
+        """Raise UnknownFlag unless the catalog has the flag, and the experiment."""
+        experiments = (await self.current_catalog()).experiments
+        if flag_key not in experiments:
+            raise UnknownFlag("There is no such flag or page. A new flag appears here within ten seconds.")
+        if experiment is not None and experiment not in experiments[flag_key]:
+            known = ", ".join(sorted(filter(None, experiments[flag_key]))) or "none"
+            raise UnknownFlag(f"{flag_key} has no such experiment; it has: {known}")
+
+    async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, Cached[Any]]:
+        """Return a readout and its cache entry; raises why there is none."""
+        await self.check_known(flag_key, experiment)
+        self._viewed_at = time.monotonic()
+        entry = self._entry(flag_key, experiment)
+        return await entry.get(self._threads["viewed"], FRESH_S), entry
+
+    async def all_readouts(self, patience_s: float) -> dict[str, Cached[RenderedReadout]]:
+        """Return the entry of each flag. The first requests wait up to `patience_s` until all are computed."""
+        catalog = await self.current_catalog()
+        self._viewed_at = time.monotonic()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._is_warm.wait(), patience_s)
+        self._is_warm.set()
+        return {flag_key: self._entry(flag_key) for flag_key in catalog.experiments}
+
+    async def detail(self, key: Hashable, compute: Callable[[], _T]) -> tuple[_T, Cached[Any]]:
+        """Return the content of a page that is computed on request, and its cache entry."""
+        entry = self._details.setdefault(key, Cached(compute))
+        return await entry.get(self._threads["details"], FRESH_S), entry
+
+    async def look_up(self, compute: Callable[[], _T]) -> _T:
+        """Return content that is never cached, such as that of a unit, which may be forgotten at any time."""
+        if self._lookups.locked():
+            raise StorageUnavailable("too many units are being looked up; try again in a moment")
+        async with self._lookups:
+            return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
+
+    def _entry(self, flag_key: str, experiment: str | None = None) -> Cached[RenderedReadout]:
+        compute = partial(render_readout, self.lake, flag_key, experiment)
+        return self._readouts.setdefault((flag_key, experiment), Cached(compute))
+
+    async def _refresh_catalog(self) -> None:
+        before = None
+        while True:
+            await self.catalog.refresh(self._threads["catalog"])
+            if before and self.catalog.value:
+                for flag_key in self.catalog.value.changed_flags(before):
+                    self._entry(flag_key).invalidate()
+            before = self.catalog.value
+
+            for key, entry in [*self._details.items()]:
+                if _WATCHED_S < entry.staleness < math.inf:  # it may name units
+                    del self._details[key]
+            await asyncio.sleep(CATALOG_S)
+
+    async def _refresh_readouts(self) -> None:
+        """Refresh one readout at a time, the stalest first."""
+        while True:
+            catalog = self.catalog.value
+            entries = [self._entry(flag_key) for flag_key in catalog.experiments] if catalog else []
+            stalest = max(entries, key=lambda entry: entry.staleness, default=None)
+            is_watched = time.monotonic() - self._viewed_at < _WATCHED_S
+            if stalest and stalest.staleness > (FRESH_S if is_watched else _UNWATCHED_S):
+                await stalest.refresh(self._threads["background"])
+                continue
+            if catalog:
+                self._is_warm.set()
+            await asyncio.sleep(0.25)

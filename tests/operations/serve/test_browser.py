@@ -1,0 +1,75 @@
+"""On-call follows links on a phone, behind a password and a path prefix."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from signals.signal import Signal
+from signals.store import SignalStore
+from sinks.storage import LocalStorage
+from tests.cli.signals.lakes import CONTRACT, written
+from tests.cli.signals.test_signals import replayed
+from tests.commands import run
+from tests.operations.serve.test_server import login
+from tests.pipeline.lab import Lab, exposure
+from tests.readout.lakes import joined
+from tests.served import get, served
+from tests.signals.test_signal import SIGNAL
+
+WIDTH = 390
+
+
+@pytest.fixture
+def phone(browser):
+    credentials = {"username": "kim", "password": "secret"}
+    page = browser.new_page(viewport={"width": WIDTH, "height": 800}, http_credentials=credentials)
+    page.set_default_timeout(120_000)
+    messages = []
+    page.on("console", lambda message: messages.append(message.text))
+    yield page
+    page.close()
+    assert messages == []
+
+
+def follow(phone, selector: str) -> str:
+    """Follow a link, and return the text of its page, which must fit the screen."""
+    phone.wait_for_selector(selector)
+    phone.locator(selector).first.click()
+    phone.wait_for_load_state()
+    assert phone.evaluate("document.documentElement.scrollWidth") <= WIDTH
+    return phone.inner_text("main")
+
+
+def test_a_signal_leads_to_its_action_its_units_and_the_readout(phone, tmp_path: Path) -> None:
+    lake = written(tmp_path / "lake", "fallbacks")
+    [fired] = [signal for rule in replayed(lake)["rules"] for signal in rule["fired"]]
+    SignalStore(LocalStorage(lake)).add(Signal.model_validate(fired))
+    with served(lake, "/evidence", serve_password="secret") as address:
+        phone.goto(address)
+        assert "default to fallback" in follow(phone, "text=Signal: fallback_guardrail")
+        phone.wait_for_selector("svg .harmed")
+        assert "a fallback" in follow(phone, "a[href*='?unit=']")
+        assert "Updated " in follow(phone, f"a:text('{CONTRACT.flag_key}')")
+        assert "1 of 1 need a decision" in follow(phone, "text=All experiments")
+        assert "EvidenceRollbackSignal" in follow(phone, "text=Runbooks")
+
+        readout = json.loads(get(f"{address}api/readouts/{CONTRACT.flag_key}", login("secret")).text)
+        [row] = json.loads(get(f"{address}api/overview", login("secret")).text)["flags"]
+        assert row["units"] == sum(readout["units"].values()) > 0
+
+
+def test_dead_letters_and_acknowledgements_are_shown_as_text(phone, tmp_path: Path) -> None:
+    lab = Lab()
+    lab.publish("exposures", exposure("a", 0), exposure("b", 0).replace(b"control", b"<i>typo"))
+    lake = joined(tmp_path, lab)
+    SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"kind": "severe_issue"}))
+    assert run({"EVIDENCE_LAKE": str(lake)}, "signals", "ack", SIGNAL.id[:4], "--why", "<b>a drill").returncode == 0
+    with served(lake) as address:
+        phone.goto(address)
+        letters = follow(phone, "a.count")
+        assert "unknown_variation" in letters
+        assert "<i>typo" in letters
+        assert "evidence dlq show exposures/0/1" in letters
+        assert "continues, acknowledged" in follow(phone, "nav >> text=Signals")
+        assert "<b>a drill" in follow(phone, "tbody a")

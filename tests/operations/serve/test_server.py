@@ -1,0 +1,153 @@
+"""Logins, the request log, JSON, and what is computed when. Readouts are replaced by a count of their computations."""
+
+import base64
+import json
+import logging
+from pathlib import Path
+from threading import Event
+
+import pytest
+
+from contracts.errors import DamagedFile, StorageUnavailable
+from contracts.flags import load_contract
+from operations.serve.content import RenderedReadout
+from operations.serve.server import warn_if_exposed
+from pipeline.settings import Settings
+from readout.web.overview import FlagRow
+from signals.store import SignalStore
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.lineage import open_lake
+from sinks.storage import LocalStorage
+from tests.readout.lakes import FLAG
+from tests.served import get, served
+from tests.signals.test_signal import SIGNAL
+from tests.waiting import until
+
+
+class Readouts:
+    """Stands in for the computation of readouts, which can be held up or made to fail."""
+
+    def __init__(self) -> None:
+        self.calls = []
+        self.error = None
+        self.may_finish = Event()
+        self.may_finish.set()
+
+    def __call__(self, _lake: str, flag_key: str, experiment: str | None) -> RenderedReadout:
+        self.calls.append(flag_key)
+        self.may_finish.wait(60)
+        if self.error:
+            raise self.error
+        html = f"<!-- age -->computation {len(self.calls)}."
+        return RenderedReadout(html, json.dumps([flag_key, experiment]).encode(), FlagRow(flag_key, "ready", "Go on"))
+
+
+@pytest.fixture(autouse=True)
+def readouts(monkeypatch: pytest.MonkeyPatch) -> Readouts:
+    monkeypatch.setattr("operations.serve.site.render_readout", double := Readouts())
+    return double
+
+
+@pytest.fixture
+def lake(tmp_path: Path) -> Path:
+    open_lake(LocalStorage(tmp_path), lambda: "lake")
+    ContractStore(LocalStorage(tmp_path)).keep(load_contract(FLAG, "answers.yaml"))
+    return tmp_path
+
+
+def login(password: str) -> dict[str, str]:
+    return {"Authorization": f"Basic {base64.b64encode(f'kim:{password}'.encode()).decode()}"}
+
+
+def test_every_path_but_the_health_check_needs_the_password(lake: Path) -> None:
+    with served(lake, serve_password="pä:ss") as address:
+        for path in ("", "answers", "?unit=u", "api/overview", "signals/", "docs/alerts", "healthz/x"):
+            for headers in ({}, login("pä"), {"Authorization": "Basic é"}):
+                assert get(address + path, headers).status == 401
+        assert get(address, login("pä:ss")).status == 200
+        assert get(address + "healthz").status == 200
+
+
+def test_requests_that_lack_the_header_of_the_login_proxy_are_refused(lake: Path) -> None:
+    with served(lake, serve_user_header="X-Forwarded-User") as address:
+        assert get(address).status == 403
+        assert get(address, {"X-Forwarded-User": "kim"}).status == 200
+
+
+def test_an_address_beyond_loopback_without_a_login_is_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    warn_if_exposed(Settings(), ["127.0.0.1", "::1"])
+    warn_if_exposed(Settings(serve_password="p"), ["192.0.2.1"])
+    warn_if_exposed(Settings(serve_user_header="X-User"), ["192.0.2.1"])
+    assert not caplog.messages
+    warn_if_exposed(Settings(), ["192.0.2.1"])
+    assert "set EVIDENCE_SERVE_PASSWORD" in caplog.text
+
+
+def test_the_log_has_each_request_and_no_unit(lake: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.DEBUG), served(lake) as address:
+        for path in ("answers?id=conv_7", "?unit=conv_7", "conv_7", "units/conv_7", "?unit=" + "conv_7" * 2_000):
+            get(address + path)
+    assert "GET /answers 200" in caplog.text
+    assert "GET /?unit=*** 404" in caplog.text
+    assert "conv_7" not in caplog.text
+
+
+def test_unknown_paths_and_further_viewers_compute_nothing(lake: Path, readouts: Readouts) -> None:
+    with served(lake) as address:
+        for path in ("favicon.ico", "a/b", "api/readouts/x", "dead-letters/x", "signals/x", "answers?experiment=x"):
+            assert get(address + path).status == 404
+        for path in ("", "answers", "answers/", "api/readouts/answers", "api/overview"):
+            assert get(address + path).status == 200
+    assert readouts.calls == ["answers"]
+
+
+def test_an_experiment_is_passed_on_below_a_prefix(lake: Path) -> None:
+    with served(lake, "tools/evidence/") as address:
+        assert json.loads(get(address + "api/readouts/answers?experiment=answers_test").text)[1] == "answers_test"
+        assert get(address.rstrip("/")).status == 200
+        assert get(address.removesuffix("tools/evidence/")).status == 404
+
+
+def test_a_flag_key_stays_text(lake: Path) -> None:
+    text = FLAG.replace("key: answers\n", 'key: "a/<b>{?#"\n')
+    ContractStore(LocalStorage(lake)).keep(load_contract(text, "odd.yaml"))
+    link = "a%2F%3Cb%3E%7B%3F%23"
+    with served(lake) as address:
+        assert f'<a href="./{link}">a/&lt;b&gt;{{?#</a>' in get(address).text
+        assert get(address + link).status == get(f"{address}dead-letters/{link}").status == 200
+
+
+def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    with served(lake) as address:
+        assert "Updated " in get(address + "answers").text
+        readouts.may_finish.clear()
+        monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
+        until(lambda: len(readouts.calls) == 2, 30, "a refresh without a request")
+        assert "computation 1." in get(address + "answers").text
+        readouts.may_finish.set()
+        until(lambda: "computation 1." not in get(address + "answers").text, 30, "the new page")
+
+
+def test_a_page_outlasts_an_outage_but_not_damage(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
+    with served(lake) as address:
+        get(address + "answers")
+        readouts.error = StorageUnavailable("no answer")
+        until(lambda: "refresh has failed: no answer" in get(address + "answers").text, 30, "the note")
+        readouts.error = DamagedFile("a file is missing")
+        until(lambda: get(address + "api/readouts/answers") == (503, '{"error": "a file is missing"}'), 30, "the error")
+
+
+def test_a_new_signal_refreshes_its_readout(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.05)
+    with served(lake) as address:
+        get(address)
+        SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": "answers"}))
+        until(lambda: len(readouts.calls) == 2, 30, "a refresh")
+        assert json.loads(get(address + "api/overview").text)["flags"][0]["signals"][0]["id"] == SIGNAL.id
+
+
+def test_runbooks_open_without_a_lake(tmp_path: Path) -> None:
+    with served(tmp_path) as address:
+        assert get(address).status == 503
+        assert '<h2 id="evidencestoragefailing">' in get(address + "docs/alerts.md").text
