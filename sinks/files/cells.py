@@ -7,6 +7,9 @@ notation, so that `13/06/2026` in one row settles what `06/07/2026` means in ano
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+import pyarrow as pa
+import pyarrow.compute as pc
+
 from sinks.query.sql_text import literal
 
 Notations = Mapping[str, str]
@@ -62,6 +65,12 @@ def clean(column: str) -> str:
     return f"CASE WHEN lower({text}) NOT IN ({', '.join(map(literal, _NULLS))}) THEN {text} END"
 
 
+def clean_array(cells: pa.Array) -> pa.Array:
+    """Do what `clean` does, in Arrow."""
+    texts = pc.utf8_trim(cells, _SPACES)
+    return pc.if_else(pc.is_in(pc.ascii_lower(texts), pa.array(_NULLS)), None, texts)
+
+
 def is_date(cell: str, sql_type: str) -> str:
     """Return whether a valid time is a date without a time of day."""
     if sql_type.startswith("TIMESTAMP"):
@@ -93,10 +102,16 @@ def _times(cell: str, sql_type: str) -> Notations:
     if sql_type != "VARCHAR":
         return {}
     return {
+        "ISO 8601": f"CASE {_iso_time(cell)} END",  # a part of the next one that is much quicker to plan
         "standard": _standard_time(cell),
         "day first": f"coalesce({_local_time(cell, '%d/%m', './-')}, {_standard_time(cell)})",
         "month first": f"coalesce({_local_time(cell, '%m/%d', '/-')}, {_standard_time(cell)})",
     }
+
+
+def _iso_time(cell: str) -> str:
+    return f"""WHEN regexp_full_match({cell}, '{_DATE}({_CLOCK}Z?)?')
+    THEN make_timestamptz(epoch_us(try_cast(replace({cell}, 'Z', '') AS TIMESTAMP)))"""
 
 
 def _standard_time(cell: str) -> str:
@@ -105,8 +120,7 @@ def _standard_time(cell: str) -> str:
     zone = f"regexp_extract({cell}, '[A-Z][A-Za-z_/]*$')"
     with_seconds = rf"regexp_replace({cell}, '([T ]\d+:\d\d)( ?[+-])', '\1:00\2')"
     return rf"""CASE
-    WHEN regexp_full_match({cell}, '{_DATE}({_CLOCK}Z?)?')
-        THEN make_timestamptz(epoch_us(try_cast(rtrim({cell}, 'Z') AS TIMESTAMP)))
+    {_iso_time(cell)}
     WHEN regexp_full_match({cell}, '{_DATE}{_CLOCK} ?[+-]\d\d(:?\d\d)?')
         THEN try_cast(regexp_replace({with_seconds}, ' ([+-])', '\1') AS TIMESTAMPTZ)
     WHEN regexp_full_match({cell}, '{_DATE}{_CLOCK} ({"|".join(_ZONES)})')

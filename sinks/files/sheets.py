@@ -15,7 +15,7 @@ import pyarrow as pa
 from contracts.errors import UnreadableTable
 from contracts.limits import MESSAGE_LENGTH
 from contracts.text import safe, shortened
-from sinks.files.cells import NUMBER, Meaning, clean
+from sinks.files.cells import NUMBER, Meaning, clean, clean_array
 from sinks.files.delimited import BadRow, Csv, Reject, fold, refuse
 from sinks.files.listing import DataFile
 from sinks.files.text import cite, read_lines
@@ -23,6 +23,7 @@ from sinks.query.sql_text import literal, quoted
 from sinks.storage import parallel
 
 _BATCH: Final = 20_000
+_CELLS: Final = 200_000
 
 
 class Column(NamedTuple):
@@ -162,14 +163,21 @@ def _load_csv(
     connection.execute(f"CREATE TABLE {table} (line BIGINT, {', '.join(f'{name} VARCHAR' for name in names)})")
 
     rows = text.rows(reject)
-    while batch := [*islice(rows, _BATCH)]:
-        lines = [line for line, _ in batch]
-        arrays = [pa.array([cells[place] for _, cells in batch], pa.string()) for place in places]
-        connection.register("batch", pa.table([lines, *arrays], names=["line", *names]))
-        connection.execute(f"INSERT INTO {table} SELECT line, {', '.join(map(clean, names))} FROM batch")
+    while batch := _next_batch(rows, len(text.header), places):
+        connection.from_arrow(batch).insert_into(table)
 
     source = f"(SELECT {literal(text.file)} AS file, * FROM {table})"
     return Sheet(connection, text.file, source, columns, text.may_group_with_dots)
+
+
+def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, places: Sequence[int]) -> pa.Table:
+    lines = []
+    cells = []  # flat: a list per row would keep the garbage collector busy
+    for line, row in islice(rows, _CELLS // width):
+        lines.append(line)
+        cells += row[:width]
+    columns = {str(place): clean_array(pa.array(cells[place::width], pa.string())) for place in places}
+    return pa.table({"line": pa.array(lines, pa.int64()), **columns})
 
 
 def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile]) -> Iterator[Sheet]:
