@@ -182,7 +182,7 @@ def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
 def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
     scratch = Path(tempfile.gettempdir()) / f"evidence-duckdb-{os.getpid()}-{uuid4().hex[:8]}"  # one per database
     connection = duckdb.connect(config={"temp_directory": str(scratch), "autoinstall_known_extensions": False})
-    connection.execute("SET TimeZone = 'UTC'")
+    connection.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")  # the bar goes to stdout
     if is_bucket(place):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
