@@ -3,6 +3,7 @@
 One thread records 5,000 events a second, exposures and outcomes in turn, and times each call: with a publisher in
 memory, with a broker that is up, with one that is killed halfway, and with one that never existed. The table goes to
 stdout. The maximum includes pauses by other programs on the machine; the row "in memory" shows how long those are.
+The rows "answered" and "streamed" are whole measured calls in memory, with their price; the stream has 100 chunks.
 """
 
 import logging
@@ -11,10 +12,13 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from openai.types.chat import ChatCompletion, ChatCompletionChunk
+
 from benchmarks.stream import SHAPES, Stream
 from benchmarks.testbed import start_testbed
 from contracts.columns import KINDS
 from evidence_client import Assignment, Evidence, KafkaPublisher, MemoryPublisher, Publisher
+from examples.rollback_loop.model_server import chat
 
 RATE: Final = 5_000  # events a second
 STEP: Final = 5  # events recorded at once: those of one millisecond
@@ -27,11 +31,31 @@ def main(seconds: float) -> None:
     """Print the figures of all four cases, each measured for `seconds`."""
     print(f"{'':>12}  {'p50':>8}  {'p99':>8}  {'p99.9':>8}  {'max':>9}   events")
     _report("in memory", MemoryPublisher(), seconds)
+    _report_measured_calls()
     with start_testbed() as testbed:
         testbed.prepare("client", Stream(SHAPES["plain"], 0), (), partitions=PARTITIONS)
         _report("up", _publisher(testbed.broker.bootstrap), seconds)
         _report("killed", _publisher(testbed.broker.bootstrap), seconds, testbed.broker.kill)
     _report("never there", _publisher(NO_BROKER), seconds)
+
+
+def _report_measured_calls() -> None:
+    whole, events = chat("gpt-4.1-2025-04-14")
+    response = ChatCompletion.model_validate(whole)
+    chunks = [ChatCompletionChunk.model_validate(event) for event in (events[0], *[events[1]] * 97, *events[-2:])]
+    calls = {"answered": lambda run: run.answered(response), "streamed": lambda run: [*run.answered(iter(chunks))]}
+    for name, call in calls.items():
+        published = MemoryPublisher()
+        evidence = Evidence(published)
+        durations = []
+        for number in range(RATE):
+            start = time.perf_counter_ns()
+            with evidence.run(Assignment(FLAG, f"conv_{number}", "candidate", "conversation")) as run:
+                call(run)
+            durations.append(time.perf_counter_ns() - start)
+        assert published.outcomes[-1]["estimatedCost"] > 0
+        durations.sort()
+        print(f"{name:>12}", *(f"{durations[int(RATE * share)] / 1_000:5.0f} µs" for share in (0.5, 0.99)), sep="  ")
 
 
 def _publisher(bootstrap: str) -> Publisher:

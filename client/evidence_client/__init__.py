@@ -2,8 +2,7 @@
 
     evidence = Evidence(KafkaPublisher({"bootstrap.servers": "localhost:9092"}))
     with evidence.run(assignment) as run:
-        answer = ...
-        run.executed(model_route="support_model_b", prompt_version="support_v3", retrieval_profile="baseline")
+        response = run.answered(openai.chat.completions.create(model=model, messages=messages))
     run.outcome("support_conversation_outcome", {"resolvedWithoutEscalation": True})
 
 `evidence_client.openfeature` and `evidence_client.growthbook` create assignments from the decisions of these flags.
@@ -11,9 +10,11 @@
 
 from evidence_client.assignments import Assignment, Assignments, Route
 from evidence_client.events import Kind, Message
-from evidence_client.evidence import Evidence, Run
+from evidence_client.evidence import Evidence
 from evidence_client.kafka import KafkaPublisher
 from evidence_client.publisher import Counts, DropReason, Loss, MemoryPublisher, Publisher, SkipReason
+from evidence_client.responses import Usage
+from evidence_client.run import Run
 
 __all__ = [
     "Assignment",
@@ -30,4 +31,5 @@ __all__ = [
     "Route",
     "Run",
     "SkipReason",
+    "Usage",
 ]

@@ -9,12 +9,13 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, SupportsFloat
 
 from evidence_client.assignments import Assignment, Route
 
 Kind = Literal["exposure", "outcome", "guardrail"]
 Body = dict[str, Any]
+Metrics = Mapping[str, SupportsFloat | None]
 
 MAX_VALUE_BYTES: Final = 900_000  # with the overhead of a batch, it fits into Kafka's default limit of 1 MiB
 NAME: Final = 256  # characters
@@ -56,21 +57,27 @@ class Message:
         return len(self.key) + len(self.value)
 
 
-def exposure(assignment: Assignment, event: object, route: Route, *, fallback_used: bool, failed: bool) -> Body:
+def exposure(  # noqa: PLR0913  # the fields of an exposure
+    assignment: Assignment, event: object, route: Route, *, fallback_used: bool, failed: bool, cancelled: bool = False
+) -> Body:
     """Return the body of an exposure; `route` is what really ran. Raises Invalid.
 
-    If the call failed, the route may be unknown.
+    If the call failed or was cancelled, the route may be unknown.
     """
     if isinstance(assignment, str):
         raise Invalid("the assignment of a run should be an Assignment, not a unit ID")
     body = _body(assignment, event)
     body["assignmentUnit"] = _text(assignment.assignment_unit, "assignmentUnit")
-    body["modelRoute"] = _text(_or_not_used(route.model_route) if failed else route.model_route, "modelRoute")
+    body["modelRoute"] = _text(
+        _or_not_used(route.model_route) if failed or cancelled else route.model_route, "modelRoute"
+    )
     body["promptVersion"] = _text(_or_not_used(route.prompt_version), "promptVersion")
     body["retrievalProfile"] = _text(_or_not_used(route.retrieval_profile), "retrievalProfile")
     body["fallbackUsed"] = fallback_used
     if failed:
         body["failed"] = True
+    if cancelled:
+        body["cancelled"] = True
     if assignment.reason is not None:
         body["reason"] = _text(assignment.reason, "reason", REASON, least=0)
     return body
@@ -81,17 +88,28 @@ def trace(trace_id: object) -> Body:
     return {} if trace_id is None else {"traceId": _text(trace_id, "traceId")}
 
 
-def outcome(assignment: Assignment | str, event: object, metrics: object) -> Body:
-    """Return the body of an outcome; `metrics` has values by name. Raises Invalid."""
-    body = _body(assignment, event)
+def outcome(assignment: Assignment | str, event: object, values: Body) -> Body:
+    """Return the body of an outcome with the values that `usable` returned. Raises Invalid."""
+    return _body(assignment, event) | values
+
+
+def usable(metrics: object) -> tuple[Body, list[str]]:
+    """Return the metrics that can be published, and what is wrong with the others. None is no value and no problem."""
     if not isinstance(metrics, Mapping):
         raise Invalid(f"metrics should map names to booleans and numbers, not be a {_kind(metrics)}")
-    for name, value in metrics.items():
-        name = _text(name, "the name of a metric")  # noqa: PLW2901  # an exact str from here on
+    values = {}
+    problems = []
+    for given, value in metrics.items():
+        name = _text(given, "the name of a metric")
         if name in FIELDS:
             raise Invalid(f"a metric cannot have the name {name}, which every event has")
-        body[name] = _number(value, f"the metric {name!r}")
-    return body
+        if value is None:
+            continue
+        try:
+            values[name] = _number(value, f"the metric {name!r}")
+        except Invalid as problem:
+            problems.append(str(problem))
+    return values, problems
 
 
 def guardrail(  # noqa: PLR0913  # the fields of a guardrail
@@ -182,14 +200,14 @@ def _text(value: object, field: str, most: int = NAME, *, least: int = 1) -> str
 def _number(value: object, field: str) -> bool | int | float:
     if isinstance(value, bool):
         return value
-    if isinstance(value, (int, float)):
+    if hasattr(value, "__float__"):  # also Decimal, Fraction and NumPy's numbers
         try:
             finite = math.isfinite(value)
-        except OverflowError:
+        except (OverflowError, TypeError, ValueError):
             finite = False
         if not finite:
             raise Invalid(f"{field} should be a number that fits a double")
-        return value
+        return value if isinstance(value, int) else float(value)
     raise Invalid(f"{field} should be a bool, an int or a float, not {_kind(value)}")
 
 

@@ -22,7 +22,8 @@ from openfeature.hook import Hook, HookContext, HookHints
 from openfeature.provider import FeatureProvider
 
 from evidence_client.assignments import Assignments, NamesOfVariations, Variations
-from evidence_client.evidence import Evidence, guarded
+from evidence_client.evidence import Evidence
+from evidence_client.guard import guarded
 
 if TYPE_CHECKING:
     from openfeature.evaluation_context import EvaluationContext
@@ -79,8 +80,8 @@ class EvidenceProvider:
 
     A tracked event is an outcome of each flag that was evaluated for its targeting key in this process. The event's
     value becomes the metric `value`, and its attributes with booleans and numbers become metrics of the same names.
-    Without a targeting key or an assignment it is counted as `no_assignment`: publish such outcomes with
-    `Evidence.outcome`.
+    If this process has evaluated none, the outcome names the unit alone. Without a targeting key it is counted as
+    `no_assignment`.
     """
 
     def __init__(
@@ -128,8 +129,8 @@ class EvidenceProvider:
     def _record(self, event: str, context: "EvaluationContext | None", details: "TrackingEventDetails | None") -> None:
         unit_id = context.targeting_key if context is not None else None
         metrics = _metrics(details)
-        assignments: list[Assignment | None] = [*self._assignments.all_of(unit_id or "")]
-        for assignment in assignments or [None]:
+        assignments: list[Assignment | str | None] = [*self._assignments.all_of(unit_id or "")]
+        for assignment in assignments or [unit_id or None]:
             self._evidence.outcome(assignment, event, metrics)
 
     def _failed(self, error: Exception) -> None:
@@ -163,8 +164,8 @@ def _context_of(flag: str) -> "EvaluationContext | None":
     return context
 
 
-def _metrics(details: "TrackingEventDetails | None") -> Mapping[str, bool | float]:
+def _metrics(details: "TrackingEventDetails | None") -> Mapping[str, Any]:
     if details is None:
         return {}
-    metrics = {name: value for name, value in details.attributes.items() if isinstance(value, (bool, int, float))}
+    metrics = {name: value for name, value in details.attributes.items() if hasattr(value, "__float__")}
     return metrics if details.value is None else {**metrics, VALUE: details.value}

@@ -31,9 +31,11 @@ DropReason = Literal[
 SkipReason = Literal[
     "repeated",  # the same exposure was recorded a moment ago
     "no_assignment",  # no flag assigned a variation
-    "not_executed",  # neither executed() nor fell_back() was called in the run
-    "outside_run",  # executed() or fell_back() was called outside of the run's block
+    "not_executed",  # the run reported neither a response nor a route
+    "outside_run",  # a response or route was reported outside of the run's block
     "overlapping",  # a run was entered while it was open, so it is unknown which call ran what
+    "hedged",  # a hedged call was cancelled before any answer
+    "odd_value",  # a value was left out of an outcome, which was still published
 ]
 
 USUAL: Final[frozenset[SkipReason]] = frozenset({"no_assignment"})  # for example if a flag assigns one unit in ten
@@ -118,7 +120,7 @@ class Ledger:
         """Count a call that should not publish an event; return whether it is the first for the next report."""
         with self._lock:
             self._skipped[reason] += 1
-            return reason != "repeated" and self._note(reason, why)  # these are normal, and frequent
+            return reason not in ("repeated", "hedged") and self._note(reason, why)  # these are normal, and frequent
 
     def counts(self) -> Counts:
         """Return all counts at this instant."""

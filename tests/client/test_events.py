@@ -194,7 +194,7 @@ def test_five_thousand_random_calls() -> None:
                 evidence.guardrail(assignment, some("g"), some(1), severity=some("info"), confirmed=some(None), **when)
     assert {refusal[0] for refusal in refusals(published)} <= {"unknown_variation"}
     counts = evidence.counts()
-    assert counts.recorded + sum(counts.skipped.values()) == 5_000
+    assert counts.recorded + sum(counts.skipped.values()) - counts.skipped["odd_value"] == 5_000
     assert counts.acknowledged > 1_500
     assert counts.dropped["invalid"] > 1_500
     assert set(counts.dropped) == {"invalid"}
@@ -251,17 +251,6 @@ def test_an_invalid_assignment_is_a_loss_that_names_the_field(changes: dict[str,
 @pytest.mark.parametrize(
     ("metrics", "why"),
     [
-        pytest.param({"cost": math.nan}, "the metric 'cost' should be a number that fits a double", id="NaN"),
-        pytest.param({"cost": 10**5000}, "the metric 'cost' should be a number that fits a double", id="too great"),
-        pytest.param({"cost": "3"}, "the metric 'cost' should be a bool, an int or a float, not str", id="text"),
-        pytest.param(
-            {"cost": Decimal(3)},
-            "the metric 'cost' should be a bool, an int or a float, not decimal.Decimal",
-            id="exact",
-        ),
-        pytest.param(
-            {"cost": np.bool_(1)}, "the metric 'cost' should be a bool, an int or a float, not numpy.bool", id="numpy"
-        ),
         pytest.param({"unitId": 3}, "a metric cannot have the name unitId, which every event has", id="field"),
         pytest.param({3: 3}, "the name of a metric should be a text, not int", id="name"),
         pytest.param(3, "metrics should map names to booleans and numbers, not be a int", id="no metrics"),
@@ -337,12 +326,32 @@ def test_every_event_has_an_id_of_its_own() -> None:
     assert len({uuid.UUID(outcome["eventId"]) for outcome in published.outcomes}) == 100
 
 
+@pytest.mark.parametrize(
+    ("value", "cost", "is_odd"),
+    [
+        (Decimal("0.5"), 0.5, False),
+        (np.bool_(1), 1, False),
+        (None, None, False),
+        (math.nan, None, True),
+        (Decimal("sNaN"), None, True),
+        pytest.param(10**5000, None, True, id="too great"),
+        ("s3cret", None, True),
+    ],
+)
+def test_one_odd_value_does_not_drop_its_outcome(value, cost, is_odd, caplog) -> None:
+    published = MemoryPublisher()
+    Evidence(published).outcome(assigned(), "answered", {"resolved": True, "cost": value})
+    assert [(outcome["resolved"], outcome.get("cost")) for outcome in published.outcomes] == [(True, cost)]
+    assert ("the metric 'cost'" in caplog.text) == is_odd
+    assert "s3cret" not in caplog.text
+
+
 def test_losses_do_not_contain_values() -> None:
     """Losses are logged, and values may be personal data."""
     losses: list[Loss] = []
     evidence = Evidence(MemoryPublisher(losses.append))
     evidence.outcome(assigned("s3cret" * 1_000, attributes={"plan": "s3cret"}), "s3cret", {"cost": 1})
-    evidence.outcome(assigned(), "answered", {"cost": "s3cret"})  # type: ignore[dict-item]
+    evidence.guardrail(assigned(), "unsafe", "s3cret", severity="info")
     assert len(losses) == 2
     assert "s3cret" not in json.dumps([loss.why for loss in losses])
 

@@ -261,10 +261,13 @@ def test_events_tracked_after_an_error_belong_to_the_earlier_assignment(
     assert [outcome["variation"] for outcome in published.outcomes] == ["candidate"]
 
 
-def test_events_tracked_without_an_assignment_are_counted(client: OpenFeatureClient, evidence: Evidence) -> None:
+def test_events_tracked_without_an_assignment_name_the_unit_alone(
+    client: OpenFeatureClient, evidence: Evidence, published: MemoryPublisher
+) -> None:
     client.track("answered")
     client.track("answered", context_of(unit="never_evaluated"))
-    assert evidence.counts().skipped == {"no_assignment": 2}
+    assert [(outcome["unitId"], "flagKey" in outcome) for outcome in published.outcomes] == [("never_evaluated", False)]
+    assert evidence.counts().skipped == {"no_assignment": 1}
 
 
 def test_tracking_invalid_events_does_not_raise(client: OpenFeatureClient, evidence: Evidence) -> None:

@@ -150,7 +150,7 @@ def test_counts_always_add_up(make: Make) -> None:
             with evidence.run(assigned(f"{thread}-{number}")) as run:
                 run.executed(**RAN)
             run.outcome("answered", {"number": number})
-            run.outcome("answered", {"number": "text"})  # type: ignore[dict-item]  # on purpose
+            run.outcome("answered", {"unitId": number})
         return 900
 
     def watch() -> int:

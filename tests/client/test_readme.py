@@ -5,6 +5,7 @@ import re
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, get_args
 
 import pytest
@@ -38,7 +39,8 @@ def test_the_code_publishes_what_the_text_says(readme: str, monkeypatch: pytest.
     names: dict[str, Any] = {
         "Iterator": Iterator,
         "call_model": call_model,
-        "stream_model": lambda _: ["It left", " our warehouse"],
+        "stream_model": lambda _: iter(["It left", " our warehouse"]),
+        "openai": SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=dict))),
         "api": api,
         "EvaluationContext": EvaluationContext,
         "TrackingEventDetails": TrackingEventDetails,
@@ -57,13 +59,14 @@ def test_the_code_publishes_what_the_text_says(readme: str, monkeypatch: pytest.
             assert (exposure["fallbackUsed"], exposure["modelRoute"]) == (True, "support_model_a")
             assert len(published.outcomes) == 2
             assert published.guardrails[0]["confirmed"] is True
-        if "def stream" in block[1]:
             reading = names["stream"](
                 "Where?", Assignment("support_answer_model_route", "conv_2", "control", "conversation")
             )
             assert next(reading) == "It left"
             reading.close()
             assert [each["unitId"] for each in published.exposures] == ["conv_1", "conv_2"]
+            names["chat"]("gpt-4.1", [], assignment)
+            assert published.exposures[-1]["modelRoute"] == "gpt-4.1"
     api.shutdown()
     names["growthbook"].destroy()
     [tracked] = [outcome for outcome in published.outcomes if outcome["event"] == "ticket_closed"]

@@ -29,6 +29,9 @@ def assert_kept(things: Mapping[str, Iterable[str]]) -> None:
     """
     kinds = {thing.split()[0] for thing in things}
     gone = [thing for thing in _released() if thing.split()[0] in kinds and thing not in things]
+    if thing.startswith("client "):  # a new method may have required arguments
+        new_methods = now - before
+        demanded = {name for name in demanded if name.rpartition(".")[0] not in new_methods}
     assert not gone, f"gone: {', '.join(gone)}. {REMEDY}"
     for thing, members in things.items():
         _compare(thing, {*members})

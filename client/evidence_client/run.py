@@ -1,0 +1,256 @@
+"""`Run`, the block around one model call."""
+
+import inspect
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Awaitable
+from datetime import datetime
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, SupportsFloat, TypeVar, cast, final
+
+from evidence_client.assignments import Assignment, Route
+from evidence_client.calls import Call
+from evidence_client.events import Metrics
+from evidence_client.guard import guarded
+from evidence_client.responses import Reply, is_chunk
+from evidence_client.streams import is_stream, observe
+
+if TYPE_CHECKING:
+    from evidence_client.evidence import Evidence
+
+Response = TypeVar("Response")
+
+
+@final
+class Run:
+    """One model call for one assignment; created by `Evidence.run`. At the end of its block it records what really ran.
+
+    | called in the block | it ends normally | it is cancelled | it raises an error |
+    |---|---|---|---|
+    | nothing | none, `not_executed` | the assigned route, `cancelled` | the assigned route, `failed` |
+    | `answered` or `executed` | what ran | what ran | what ran, `failed` |
+    | `fell_back`, before or after those | the fallback | the fallback | the fallback, `failed` |
+
+    Failed and cancelled calls are exposures: without them, a bad variation would lose its worst units and look better.
+    A block records at most one exposure, with the last route reported and the time when the block was entered.
+
+    Its methods may be called from any thread or task. It can be entered again after it has ended; a run that is entered
+    while it is open records nothing (`overlapping`).
+    """
+
+    def __init__(
+        self, evidence: "Evidence", assignment: Assignment | None, trace_id: str | None = None, *, hedged: bool = False
+    ) -> None:
+        """With the assignment None the run records nothing. Without a trace, it takes the current one."""
+        self.assignment = assignment
+        self._evidence = evidence
+        self._given_trace = trace_id
+        self._hedged = hedged
+        self._lock = threading.RLock()
+        self._entered = 0  # blocks that are open now
+        self._overlapping = False
+        self._call = Call(0.0, None)
+
+    @property
+    def promised(self) -> Route:
+        """The route that the service should run for this variation; empty without an assignment."""
+        return self.assignment.promised if isinstance(self.assignment, Assignment) else Route()
+
+    def answered(
+        self,
+        response: Response,
+        *,
+        prompt_version: str | None = None,
+        retrieval_profile: str | None = None,
+        cost: SupportsFloat | None = None,
+    ) -> Response:
+        """Measure the model's response, and return it. For a stream, read the one that this returns.
+
+        The model comes from the response; prompt version and retrieval profile default to the assigned ones. `cost`
+        replaces the computed price.
+        """
+        return self._measure(response, cost, Route(None, prompt_version, retrieval_profile))
+
+    def used(self, response: Response, *, cost: SupportsFloat | None = None) -> Response:
+        """Add the tokens and cost of a helper call, such as a classifier, without changing the route."""
+        return self._measure(response, cost, None)
+
+    @guarded
+    def executed(
+        self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
+    ) -> None:
+        """Report the route that ran, not the one that should have run.
+
+        Without a prompt version or retrieval profile the exposure has "none": none was used.
+        """
+        if self._is_open():
+            self._call.report(Route(model_route, prompt_version, retrieval_profile))
+
+    @guarded
+    def fell_back(
+        self, *, model_route: str, prompt_version: str | None = None, retrieval_profile: str | None = None
+    ) -> None:
+        """Report the fallback that ran instead of the assigned route."""
+        if self._is_open():
+            self._call.report(Route(model_route, prompt_version, retrieval_profile))
+            self._call.fallback_used = True
+
+    def output_began(self) -> None:
+        """Do nothing: a run that fails is recorded whether or not output began. Earlier versions needed the call."""
+
+    @guarded
+    def outcome(
+        self,
+        event: str,
+        metrics: Metrics,
+        *,
+        at: datetime | None = None,
+        event_id: str | None = None,
+    ) -> None:
+        """Record an outcome, now or later; see `Evidence.outcome`."""
+        self._evidence.outcome(self.assignment, event, metrics, at=at, event_id=event_id)
+
+    @guarded
+    def guardrail(  # noqa: PLR0913  # the fields of a guardrail
+        self,
+        name: str,
+        value: SupportsFloat,
+        *,
+        severity: str,
+        confirmed: bool | None = None,
+        event: str = "ai_guardrail",
+        at: datetime | None = None,
+        event_id: str | None = None,
+    ) -> None:
+        """Record the result of a check; see `Evidence.guardrail`."""
+        self._evidence.guardrail(
+            self.assignment, name, value, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
+        )
+
+    def __enter__(self) -> "Run":
+        """Start the run."""
+        self._begin()
+        return self
+
+    @guarded
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Record the exposure, if there is one; does not suppress exceptions."""
+        with self._lock:
+            self._entered -= 1
+            if self._entered > 0:
+                return
+            overlapping, self._overlapping = self._overlapping, False
+            call = self._call
+        if overlapping:
+            self._evidence.skip("overlapping", "a run was entered while it was open; make one for each call")
+            return
+
+        call.raised = kind
+        call.is_measured |= _would_measure(trace)
+        for reply in call.replies:
+            if reply.ended_at is None:
+                reply.read_end(time.perf_counter())
+        call.has_exited = True
+        if call.answer is not None and call.awaits_stream:
+            call.answer.is_observed = True
+        else:
+            self._record(call)
+
+    async def __aenter__(self) -> "Run":
+        """Start the run."""
+        return self.__enter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Record the exposure, if there is one; does not suppress exceptions."""
+        self.__exit__(kind, error, trace)
+
+    @guarded
+    def _begin(self) -> None:
+        with self._lock:
+            self._entered += 1
+            if self._entered > 1:
+                self._overlapping = True
+                return
+            self._call = Call(self._evidence.now(), self._given_trace or _current_trace())
+
+    def _measure(self, response: Response, cost: SupportsFloat | None, route: Route | None) -> Response:
+        """Read a response, stream or coroutine; `route` is None for a helper call."""
+        try:
+            if inspect.iscoroutine(response):
+                return cast("Response", self._measure_later(response, cost, route))
+            if not self._is_open():
+                return response
+
+            call = self._call
+            reply = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
+            reply.cost = cost
+            if is_stream(response):
+                reply.read_gateway(response)
+                return cast("Response", observe(response, reply, partial(self._stream_ended, call, reply)))
+            if is_chunk(response):
+                reply.read_chunk(response, time.perf_counter())
+            else:
+                reply.read_response(response, time.perf_counter())
+        except Exception as error:  # noqa: BLE001 - the service must get its response
+            self._evidence.skip("odd_value", f"a response could not be read: {type(error).__name__}")
+        return response
+
+    async def _measure_later(
+        self, pending: Awaitable[object], cost: SupportsFloat | None, route: Route | None
+    ) -> object:
+        return self._measure(await pending, cost, route)
+
+    def _stream_ended(self, call: Call, reply: Reply) -> None:
+        if call.has_exited and reply is call.answer:
+            self._record(call)
+
+    @guarded
+    def _record(self, call: Call) -> None:
+        with self._lock:
+            if call.is_recorded:
+                return
+            call.is_recorded = True
+
+        route = call.route(self.promised)
+        if route is None:
+            self._evidence.skip("not_executed", "call run.answered() or run.executed() when the model has answered")
+        elif call.cancelled and self._hedged:
+            self._evidence.skip("hedged", "a hedged call was cancelled")
+        else:
+            self._evidence._record(self.assignment, route, call)  # noqa: SLF001 - internal to this package
+
+    def _is_open(self) -> bool:
+        if self._entered:
+            return True
+        self._evidence.skip("outside_run", "report responses and routes inside the run's with block")
+        return False
+
+    def _failed(self, error: Exception) -> None:
+        self._evidence.fail(error)
+
+
+def _would_measure(trace: TracebackType | None) -> bool:
+    """Return whether the interrupted code uses `answered`, which a failing model call never reaches.
+
+    Such a failure needs its latency, while a service that only uses `executed` must not get events that it never had.
+    """
+    return any("answered" in frame.f_code.co_names for frame, _ in traceback.walk_tb(trace))
+
+
+def _current_trace() -> str | None:
+    """Return the ID of the current OpenTelemetry trace, None without one or if it is not sampled.
+
+    This package does not import OpenTelemetry. If the service has not, there is no trace.
+    """
+    api = sys.modules.get("opentelemetry.trace")
+    if api is None:
+        return None
+    context = api.get_current_span().get_span_context()
+    return f"{context.trace_id:032x}" if context.trace_flags.sampled else None
