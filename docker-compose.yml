@@ -1,5 +1,5 @@
-# One broker, the topics, a worker, the readouts at localhost:8080; with `--profile traffic` something to read as well; with `--profile monitoring`
-# Prometheus at localhost:9090 and Grafana at localhost:3000 (no login to look).
+# A broker, a worker, a responder to rollback signals, and readouts at localhost:8080. `--profile traffic` adds a running
+# A/B test; `--profile monitoring` adds Prometheus at localhost:9090 and Grafana at localhost:3000 (no login to look).
 #
 #   docker compose up --build --detach
 #   docker compose --profile traffic up --build --detach
@@ -12,11 +12,11 @@ name: evidence
 
 x-evidence: &evidence
   image: evidence-pipeline
-  build: .
+  pull_policy: never  # `topics` builds it; several services that build one tag race each other
   init: true
   volumes:
     - lake:/lake
-    - ./examples:/flags:ro  # for readouts, change the dates of the states there
+    - ./examples/compose:/flags:ro
 
 x-environment: &environment
   EVIDENCE_BOOTSTRAP_SERVERS: kafka:19092
@@ -58,6 +58,8 @@ services:
 
   topics:
     <<: *evidence
+    build: .
+    pull_policy: build
     command: [topics, create, --partitions, "12", --replication, "1"]
     environment:
       <<: *environment
@@ -111,10 +113,27 @@ services:
       worker:
         condition: service_started
 
+  respond:
+    <<: *evidence
+    command: [respond]  # add --apply to change flags; see docs/rolling-back.md
+    environment:
+      <<: *environment
+      APPRISE_URLS: ${APPRISE_URLS:-}
+      PAGES_URL: ${PAGES_URL:-}
+      FLAGS_SERVICE: ${FLAGS_SERVICE:-}
+      FLAGS_URL: ${FLAGS_URL:-}
+      FLAGS_TOKEN: ${FLAGS_TOKEN:-}
+      FLAGS_PROJECT: ${FLAGS_PROJECT:-}
+      FLAGS_ENVIRONMENT: ${FLAGS_ENVIRONMENT:-}
+    restart: unless-stopped
+    depends_on:
+      topics:
+        condition: service_completed_successfully
+
   traffic:
     <<: *evidence
     profiles: [traffic]
-    command: [traffic, --rate, "50"]
+    command: [traffic, --rate, "50", --since, 20m]  # with some history, so that metrics have values at once
     environment:
       <<: *environment
     restart: unless-stopped

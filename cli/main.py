@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "serve": Listed("cli.serve", "serve", "Show all experiments and their readouts as web pages."),
     "signals": Listed("cli.signals.cli", "signals", "List rollback signals, or explain one."),
     "signals ack": Listed("cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."),
+    "respond": Listed("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
     "backtest": Listed("cli.signals.cli", "backtest", "Show what the rollback rules of a flag would have done."),
     "unit": Listed("cli.unit", "unit", "Show what became of one unit, and whether it counts."),
     "forget": Listed("cli.forget", "forget", "Remove units from the lake for good."),

@@ -1,8 +1,7 @@
-"""Rolls a flag back when a severe rollback signal comes: in FeatBit, or through a webhook of yours.
+"""Rolls a flag back on a severe rollback signal, in FeatBit or through a webhook.
 
-Prints what it would do; with --apply it does it. While the flag service is away it tries again. It leaves to people:
-warnings, signals of one segment, harm by the fallback itself, harm that is over or began more than an hour ago, and
-flags that were changed after the signal. docs/rolling-back.md names the programs for other services.
+A starting point for a program of your own. Its "rolled back" only means that the request was accepted: prefer
+`evidence respond`, which verifies the effect and notifies people. See docs/rolling-back.md. Changes need --apply.
 """
 
 import json
@@ -15,7 +14,7 @@ from http.client import HTTPException
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import quote
-from urllib.request import Request, urlopen
+from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 from confluent_kafka import Consumer
 
@@ -34,13 +33,20 @@ class LeftToPeople(Exception):
     """Why the program does not roll back."""
 
 
+class NoRedirects(HTTPRedirectHandler):
+    """Makes a redirect an error: a login page would answer 200."""
+
+    def redirect_request(self, *_: object) -> None:
+        return None
+
+
 def call(method: str, url: str, headers: Mapping[str, str], body: object = None) -> Any:  # noqa: ANN401 - JSON
     """Send JSON, and return that of the answer, if it is JSON. Without --apply, only GET is sent."""
     data = None if body is None else json.dumps(body).encode()
     if method != "GET" and not APPLY:
         raise LeftToPeople(f"run with --apply to send: {method} {url} {data.decode() if data else ''}")
     headers = {"Content-Type": "application/json", **headers}
-    with urlopen(Request(url, data, headers, method=method), timeout=30) as response:
+    with build_opener(NoRedirects).open(Request(url, data, headers, method=method), timeout=30) as response:
         is_json = method == "GET" or response.headers.get_content_type() == "application/json"
         return json.loads(response.read() or "null") if is_json else None
 

@@ -139,11 +139,18 @@ def test_composition_follows_the_compose_specification(composition: dict[str, An
             "topics",
             "worker",
             "readouts",
+            "respond",
             "traffic",
             "prometheus",
             "grafana",
         }
     )
+
+
+def test_one_service_builds_the_image_and_no_other_pulls_it(composition: dict[str, Any]) -> None:
+    ours = [service for service in composition["services"].values() if service["image"] == "evidence-pipeline"]
+    assert sum("build" in service for service in ours) == 1
+    assert {service["pull_policy"] for service in ours if "build" not in service} == {"never"}
 
 
 def test_composition_refers_to_what_it_defines(composition: dict[str, Any]) -> None:

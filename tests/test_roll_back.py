@@ -22,6 +22,7 @@ from confluent_kafka import Producer
 
 from signals.signal import SIGNALS_TOPIC
 from tests.mock_brokers import mock_brokers
+from tests.operations.respond.doubles import DOUBLES
 from tests.signals.test_signal import SIGNAL
 
 ROOT: Final = Path(__file__).parents[1]
@@ -186,50 +187,25 @@ def test_a_webhook_gets_the_signal(example: ModuleType, monkeypatch: pytest.Monk
     assert service.changes == [("POST", "/hook", sent)]
 
 
-SERVICES: Final[dict[str, tuple[dict[str, Any], tuple[str, str, Any]]]] = {
-    "LaunchDarkly": (
-        {"/api/v2/flags/my-project/a%2Fb": {"environments": {"production": {"lastModified": 1_767_225_600_000}}}},
-        (
-            "PATCH",
-            "/api/v2/flags/my-project/a%2Fb",
-            {"environmentKey": "production", "instructions": [{"kind": "turnFlagOff"}]},
-        ),
-    ),
-    "GrowthBook": (
-        {"/api/v2/features/a%2Fb": {"feature": {"dateUpdated": LONG_AGO}}},
-        (
-            "POST",
-            "/api/v2/features/a%2Fb/toggle",
-            {"environments": {"production": False}, "reason": SIGNAL.summary},
-        ),
-    ),
-    "Unleash": (
-        {},
-        ("POST", "/api/admin/projects/my-project/features/a%2Fb/environments/production/off", None),
-    ),
-    "Flagsmith": (
-        {
-            "/api/v1/projects/17/features/?search=a%2Fb": {
-                "results": [{"name": "a/b2", "id": 3}, {"name": "a/b", "id": 4}]
-            }
-        },
-        ("PATCH", "/api/__future__/environments/e/features/4/", {"environment_default": {"enabled": False}}),
-    ),
-}
-"""What each service answers, by path, and the change that it gets, as its documentation has them."""
+@pytest.mark.parametrize("name", ["launchdarkly", "growthbook", "unleash", "flagsmith"])
+def test_the_programs_for_other_services_switch_the_flag_off(example, monkeypatch, name) -> None:
+    double = DOUBLES[name](LONG_AGO)
+    assert run_program(example, monkeypatch, name, double) == "rolled back"
+    assert double.changes == [double.expected]
 
 
-@pytest.mark.parametrize("name", SERVICES)
-def test_the_programs_for_other_services_switch_the_flag_off(
-    example: ModuleType, monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
-    answers, change = SERVICES[name]
-    programs = list[Any]()
+@pytest.mark.parametrize("name", ["launchdarkly", "growthbook"])
+def test_the_programs_for_other_services_undo_no_restart(example, monkeypatch, name) -> None:
+    double = DOUBLES[name]("2999-01-01T00:00:00Z")
+    assert run_program(example, monkeypatch, name, double) == "left to people: the flag was changed after the signal"
+    assert double.changes == []
+
+
+def run_program(example, monkeypatch, name, double):
+    programs = []
+    monkeypatch.setenv("FLAGSMITH_ENVIRONMENT", "production")
     monkeypatch.setattr(example, "run", programs.append)
-    with FlagService(answers).serving() as service:
-        program = SCRIPT.with_name(f"roll_back_{name.lower()}.py").read_text()
-        exec(re.sub(r"https://[\w.]+", service.url, program), {})  # noqa: S102
-        assert example.handle(signal(flagKey="a/b"), programs[0]) == "rolled back"
-    assert service.changes == [change]
-    [token] = service.tokens
-    assert token in {"token", "Bearer token", "Api-Key token"}
+    with double.serving() as url:
+        program = SCRIPT.with_name(f"roll_back_{name}.py").read_text()
+        exec(re.sub(r"https://[\w.]+", url, program), {})  # noqa: S102
+        return example.handle(signal(flagKey="a/b"), programs[0])

@@ -3,6 +3,7 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - worker.yaml
+  - respond.yaml
   - serve.yaml # needs the secret evidence-serve
   - scaling.yaml # needs KEDA
   - monitoring.yaml # needs the Prometheus operator

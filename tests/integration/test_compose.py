@@ -39,6 +39,7 @@ class Composition:
     def here(self, text: str) -> str:
         """Replace the containers' addresses and directories by those of this machine."""
         text = re.sub(r"\b(kafka|localhost|worker)(?=:\d)|(?<=://)(?=:\d)|^(worker|readouts)$", "127.0.0.1", text)
+        text = re.sub(r"\$\{\w+:-\}", "", text)
         text = re.sub(r":(\d{4,5})\b", lambda match: f":{self.ports[match[1]]}", text)
         for mounted, directory in self.directories.items():
             text = re.sub(rf"^{mounted}\b", str(directory), text)
@@ -102,6 +103,9 @@ def test_services_work_together(composition: Composition, broker: ApacheKafka, t
     with (
         running(traffic, *composition.command("traffic"), log=tmp_path / "traffic.log") as publishing,
         running(worker | hurry, *composition.command("worker"), log=tmp_path / "worker.log") as working,
+        running(
+            composition.environment("respond"), *composition.command("respond"), log=tmp_path / "respond.log"
+        ) as responding,
     ):
         log = tmp_path / "worker.log"  # the checks below start processes
         until(lambda: re.search(r" [1-9][\d,]* events read", log.read_text()), STARTED_S, "a checkpoint with events")
@@ -109,9 +113,11 @@ def test_services_work_together(composition: Composition, broker: ApacheKafka, t
         until(lambda: open_exposures(worker) > 0, STARTED_S, "an exposure in the lake")
         with running(composition.environment("readouts"), *composition.command("readouts"), log=tmp_path / "pages.log"):
             until(lambda: "Experiments" in page(composition.ports[PAGES]), STARTED_S, "the page of all experiments")
-        for child in (publishing, working):
+        until(lambda: compared_units(worker) > 0, STARTED_S, "a running test")
+        for child in (publishing, working, responding):
             child.send_signal(signal.SIGTERM)
         assert publishing.wait(STOP_S) == 0, (tmp_path / "traffic.log").read_text()[-2000:]
+        assert responding.wait(STOP_S) == 0, (tmp_path / "respond.log").read_text()[-2000:]
         assert working.wait(STOP_S) == 0, (tmp_path / "worker.log").read_text()[-2000:]
 
 
@@ -128,6 +134,12 @@ def page(port: int) -> str:
             return str(answer.read(), "utf-8")
     except OSError:
         return ""
+
+
+def compared_units(variables: dict[str, str]) -> int:
+    answer = run(variables, "query", "--json", "SELECT count(*) AS units FROM open_units WHERE state = 'ab'")
+    assert answer.returncode == 0, answer.stderr
+    return int(json.loads(answer.stdout)["units"])
 
 
 def open_exposures(variables: dict[str, str]) -> int:

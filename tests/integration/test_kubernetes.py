@@ -38,7 +38,7 @@ def kustomization(manifests: Path) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def resources(manifests: Path, kustomization: dict[str, Any]) -> dict[str, Any]:
     """Give the resources of the workers by kind."""
-    files = [file for file in kustomization["resources"] if file != "serve.yaml"]
+    files = [file for file in kustomization["resources"] if file not in {"serve.yaml", "respond.yaml"}]
     return {each["kind"]: each for file in files for each in documents((manifests / file).read_text())}
 
 
@@ -124,6 +124,15 @@ def test_commands_run(
         process.send_signal(signal.SIGTERM)
         assert process.wait(pod["terminationGracePeriodSeconds"]) == 0, log.read_text()
     assert open_storage(bucket_lake).exists("lake.json")
+
+    (deployment,) = documents((checkout / "deploy" / "kubernetes" / "respond.yaml").read_text())
+    assert_valid(deployment)
+    (responder,) = deployment["spec"]["template"]["spec"]["containers"]
+    log = tmp_path / "respond.log"
+    with running(variables(responder), *responder["args"], log=log) as process:
+        until(lambda: "Following" in log.read_text(), STARTED_S, "the responder")
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(STARTED_S) == 0, log.read_text()
 
 
 def test_the_pages_need_a_password(manifests: Path, kustomization: dict[str, Any], tmp_path: Path) -> None:

@@ -1,0 +1,108 @@
+"""The command `evidence respond`."""
+
+import json
+import os
+import signal
+import sys
+import threading
+from typing import Annotated
+
+import typer
+
+from cli.console import JsonOption, say
+from contracts.durations import parse_duration
+from contracts.errors import SettingsError
+from contracts.text import safe
+from operations.respond.notifications import Notifier
+from operations.respond.responder import TITLES, Policy, Responder, Update
+from operations.respond.rollback import FlagService
+from operations.respond.services import ServiceName, flag_service
+from pipeline.clock import Clock
+from pipeline.read.topic_reader import KafkaReader
+from pipeline.settings import load
+from pipeline.telemetry.logs import configure
+
+
+def respond(  # noqa: PLR0913 - the options of the command
+    *,
+    apply: Annotated[bool, typer.Option("--apply", help="Change flags. Without it, only report and notify.")] = False,
+    service: Annotated[
+        ServiceName | None,
+        typer.Option(
+            envvar="FLAGS_SERVICE",
+            metavar="NAME",
+            help="featbit, flagd, flagsmith, growthbook, launchdarkly, unleash or webhook.",
+        ),
+    ] = None,
+    url: Annotated[str, typer.Option(envvar="FLAGS_URL", help="The flag service's URL, or flagd's file.")] = "",
+    project: Annotated[str, typer.Option(envvar="FLAGS_PROJECT", help="The project in the flag service.")] = "",
+    environment: Annotated[str, typer.Option(envvar="FLAGS_ENVIRONMENT", help="The environment there.")] = "",
+    notify: Annotated[
+        list[str] | None, typer.Option(envvar="APPRISE_URLS", metavar="URL", help="An Apprise URL; can be repeated.")
+    ] = None,
+    pages_url: Annotated[
+        str, typer.Option(envvar="PAGES_URL", metavar="URL", help="The address of `evidence serve`, for links.")
+    ] = "http://localhost:8080",
+    verify_for: Annotated[
+        str, typer.Option(metavar="DURATION", help="Time without exposures that verifies a rollback.")
+    ] = "1m",
+    grace: Annotated[str, typer.Option(metavar="DURATION", help="Escalate if exposures continue for longer.")] = "2m",
+    as_json: JsonOption = False,
+) -> None:
+    """Follow rollback signals until stopped: roll the flag back, verify that exposures stop, and notify people.
+
+    The flag service's API token is read from FLAGS_TOKEN.
+    """
+    settings = load()
+    configure(settings)
+    flags = _flag_service(service, url, project, environment)
+    if apply and flags is None:
+        raise SettingsError("--apply needs a flag service; set --service")
+    policy = Policy(flags, apply, _duration("--verify-for", verify_for), _duration("--grace", grace), pages_url)
+    notifier = Notifier(notify or ())
+
+    def show(update: Update) -> None:
+        say(_as_json(update) if as_json else _as_text(update))
+        sys.stdout.flush()
+
+    responder = Responder(settings, policy, KafkaReader(settings), notifier, show)
+    stop = threading.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stop.set())
+    mode = "flags will be changed" if apply else "no flag is changed without --apply"
+    typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
+    responder.run(Clock().now, stop)
+
+
+def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:
+    """Return the configured service. The variables of examples/roll_back.py work too."""
+    token = os.getenv("FLAGS_TOKEN", "")
+    if name in {None, "featbit"} and os.getenv("FEATBIT_URL"):
+        name = "featbit"
+        url = url or os.environ["FEATBIT_URL"]
+        token = os.getenv("FEATBIT_TOKEN", token)
+        environment = environment or os.getenv("FEATBIT_ENVIRONMENT", "")
+    elif name in {None, "webhook"} and os.getenv("ROLLBACK_WEBHOOK"):
+        name = "webhook"
+        url = url or os.environ["ROLLBACK_WEBHOOK"]
+    if name is None:
+        return None
+    return flag_service(name, url=url, token=token, project=project, environment=environment)
+
+
+def _duration(option: str, text: str) -> int:
+    try:
+        duration = parse_duration(text)
+    except ValueError as error:
+        raise SettingsError(f"{option}: {error}") from None
+    if not duration:
+        raise SettingsError(f"{option} must be longer than 0s")
+    return duration
+
+
+def _as_text(update: Update) -> str:
+    return safe(f"{update.signal.flag_key} {update.signal.id} {TITLES[update.status].lower()}: {update.detail}")
+
+
+def _as_json(update: Update) -> str:
+    return json.dumps(update._asdict() | {"signal": json.loads(update.signal.to_bytes())})

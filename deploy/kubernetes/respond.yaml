@@ -1,0 +1,43 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: evidence-respond
+spec:
+  replicas: 1 # a second one would repeat each notification
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: &labels
+      app.kubernetes.io/name: evidence
+      app.kubernetes.io/component: respond
+  template:
+    metadata:
+      labels: *labels
+    spec:
+      serviceAccountName: evidence
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: respond
+          image: evidence-pipeline
+          args: [respond] # add --apply to change flags; see docs/rolling-back.md
+          envFrom:
+            - configMapRef: {name: evidence}
+            - secretRef: {name: evidence, optional: true}
+            - secretRef: {name: evidence-respond, optional: true} # FLAGS_*, APPRISE_URLS and PAGES_URL
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources:
+            requests: {cpu: 100m, memory: 512Mi}
+            limits: {memory: 512Mi}
+          volumeMounts:
+            - {name: flags, mountPath: /flags}
+            - {name: scratch, mountPath: /tmp}
+      volumes:
+        - name: flags
+          configMap: {name: evidence-flags}
+        - name: scratch
+          emptyDir: {sizeLimit: 64Mi}

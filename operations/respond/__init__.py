@@ -1,0 +1,1 @@
+"""`evidence respond`: follows rollback signals, changes the flag, verifies the effect and notifies people."""

@@ -1,0 +1,62 @@
+"""Calls the JSON API of a flag service. Errors never contain the URL or the token, since both can be secret."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from http.client import HTTPException
+from typing import Any, Final
+from urllib.error import HTTPError
+from urllib.request import HTTPRedirectHandler, Request, build_opener
+
+from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused
+
+_TIMEOUT_S: Final = 10
+_RETRIED: Final = {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}
+_FIXES: Final = {
+    401: "check the token",
+    403: "check the token's permissions, and whether changes need approval",
+    404: "check the URL, the project, the environment and the flag key",
+}
+
+
+class _NoRedirects(HTTPRedirectHandler):
+    """A redirect usually leads to a login page, whose 200 would look like success."""
+
+    def redirect_request(self, *_: object, **__: object) -> None:
+        return None
+
+
+@dataclass(frozen=True, slots=True)
+class Api:
+    """A base URL, and the headers of every request."""
+
+    url: str = field(repr=False)
+    headers: Mapping[str, str] = field(repr=False)
+
+    def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
+        return json.loads(self.send("GET", path))
+
+    def send(self, method: str, path: str, body: object = None, content_type: str = "application/json") -> bytes:
+        """Return the body of a successful response. Raises RollbackRefused or FlagServiceUnavailable."""
+        data = None if body is None else json.dumps(body).encode()
+        headers = {"Content-Type": content_type, "User-Agent": "evidence-pipeline", **self.headers}
+        request = Request(self.url + path, data, headers, method=method)  # noqa: S310 - the scheme was checked
+        try:
+            with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
+                return bytes(response.read())
+        except HTTPError as error:
+            error.close()
+            raise _explain(error.code) from None
+        except (OSError, HTTPException) as error:
+            cause = type(getattr(error, "reason", error)).__name__
+            raise FlagServiceUnavailable(f"the flag service cannot be reached ({cause})") from None
+
+
+def _explain(status: int) -> Exception:
+    problem = f"the flag service answered HTTP {status}"
+    if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _RETRIED:
+        return FlagServiceUnavailable(problem)
+    if status < HTTPStatus.BAD_REQUEST:
+        return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")
+    return RollbackRefused(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}")

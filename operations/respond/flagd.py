@@ -1,0 +1,63 @@
+"""Rolls a flag back in the JSON or YAML file that flagd watches."""
+
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+from ruamel.yaml import YAML
+from ruamel.yaml.error import YAMLError
+
+from contracts.errors import SettingsError
+from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
+
+
+class FlagdFile:
+    """Sets the default variant and removes the targeting. The file's previous content is kept next to it."""
+
+    def __init__(self, path: Path) -> None:
+        if not path.is_file():
+            raise SettingsError(f"{path} is not a file; set --url to the path of flagd's flag definitions")
+        self._path = path
+        self._yaml = YAML()
+        self._yaml.preserve_quotes = True
+        self._is_yaml = path.suffix in {".yaml", ".yml"}
+        self._edited_before: dict[int, int] = {}
+        """By the time of an own write: the last edit by someone else. Rolling back one flag restarts no other."""
+
+    def roll_back(self, rollback: Rollback) -> str:
+        try:
+            self._change(self._path.resolve(), rollback)
+        except OSError as error:
+            raise FlagServiceUnavailable(f"{self._path} cannot be changed: {error.strerror}") from None
+        except (ValueError, YAMLError):
+            raise FlagServiceUnavailable(f"{self._path} has a syntax error") from None
+        return f"Set the flag to {rollback.target} in {self._path.name}"
+
+    def _change(self, path: Path, rollback: Rollback) -> None:
+        text = path.read_text(encoding="utf-8-sig")
+        document: Any = self._yaml.load(text) if self._is_yaml else json.loads(text)
+        flag = document["flags"].get(rollback.signal.flag_key)
+        if flag is None or rollback.target not in flag["variants"]:
+            raise RollbackRefused(f"{path.name} does not have this flag with the variant {rollback.target}")
+
+        modified_at = _modified_at(path)
+        edited_at = self._edited_before.get(modified_at, modified_at)
+        rollback.authorize(edited_at, f"set the flag to {rollback.target} in {path.name}")
+        flag["defaultVariant"] = rollback.target
+        flag.pop("targeting", None)
+
+        draft = path.with_name(f".{path.name}.tmp")
+        with draft.open("w", encoding="utf-8") as file:
+            if self._is_yaml:
+                self._yaml.dump(document, file)
+            else:
+                print(json.dumps(document, indent=2, ensure_ascii=False), file=file)
+        shutil.copymode(path, draft)
+        shutil.copy(path, f"{path}.{modified_at}.bak")
+        draft.replace(path)
+        self._edited_before[_modified_at(path)] = edited_at
+
+
+def _modified_at(path: Path) -> int:
+    return path.stat().st_mtime_ns // 1000

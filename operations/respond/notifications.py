@@ -1,0 +1,84 @@
+"""Sends notifications through Apprise, in the background, so that a failing channel never delays a rollback."""
+
+import logging
+import re
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, NamedTuple
+
+from contracts.errors import SettingsError
+from contracts.text import safe, shortened
+from sinks.extras import remedy
+
+log = logging.getLogger(__name__)
+
+_PAUSES_S: Final = (0, 5, 30, 120, 600)
+_LONGEST: Final = 1200
+_SPECIAL: Final = re.compile(
+    r"[@#<>&*`~|\\\[\]{}]"  # mentions, HTML and Markdown
+    r"|(?<![^\W_])_|_(?![^\W_])"  # emphasis; an underscore inside a word is none
+    r"|:(?=//)|(?<=www)\."  # links
+)
+_TO_FULL_WIDTH: Final = 0xFEE0
+
+
+class Notification(NamedTuple):
+    """What happened and what was done. Title and lines may contain any text of users."""
+
+    title: str
+    lines: Sequence[str]
+    link: str
+    needs_action: bool
+
+
+class Notifier:
+    """Delivers to each channel independently, with retries."""
+
+    def __init__(self, urls: Sequence[str]) -> None:
+        """Raise SettingsError for a URL that Apprise does not understand."""
+        self._channels = [_open_channel(url, number) for number, url in enumerate(urls, 1)]
+
+    def send(self, notification: Notification, on_finished: Callable[[], None]) -> None:
+        """Return at once; `on_finished` is called when no channel is being retried any more."""
+
+        def deliver_to_all() -> None:
+            with ThreadPoolExecutor(len(self._channels)) as pool:
+                for number, channel in enumerate(self._channels, 1):
+                    pool.submit(_deliver, channel, number, notification)
+            on_finished()
+
+        if self._channels:
+            threading.Thread(target=deliver_to_all, daemon=True).start()
+        else:
+            on_finished()
+
+
+def neutralize(text: str) -> str:
+    """Replace characters that chat services interpret by their full-width forms. No escape works in all services."""
+    return _SPECIAL.sub(lambda match: chr(ord(match[0]) + _TO_FULL_WIDTH), shortened(safe(text), _LONGEST))
+
+
+def _open_channel(url: str, number: int) -> Callable[..., object]:
+    try:
+        from apprise import Apprise  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError:
+        raise SettingsError(f"support for notifications is not installed; {remedy('notify')}") from None
+
+    logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
+    channel = Apprise()
+    if not channel.add(url):
+        raise SettingsError(f"notification URL {number} is invalid; write an Apprise URL such as slack://A/B/C")
+    notify: Callable[..., object] = channel.notify
+    return notify
+
+
+def _deliver(notify: Callable[..., object], number: int, notification: Notification) -> None:
+    body = "\n".join([*map(neutralize, notification.lines), notification.link])
+    kind = "failure" if notification.needs_action else "warning"
+    for attempt, pause in enumerate(_PAUSES_S, 1):
+        time.sleep(pause)
+        if notify(title=neutralize(notification.title), body=body, notify_type=kind, body_format="text"):
+            return
+        log.error("notification URL %d failed, attempt %d of %d; check the channel", number, attempt, len(_PAUSES_S))

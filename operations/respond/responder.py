@@ -1,0 +1,295 @@
+"""Decides what to do about each signal, and follows it through. Times are µs.
+
+Signals about the same variation form one incident, which normally ends in one notification: it was rolled back, or it
+needs a person. A flag service's "OK" proves nothing, so a rollback counts only once exposures have stopped.
+"""
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+from urllib.parse import quote
+
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.errors import EvidenceError, KafkaError
+from contracts.flags import ContractBook
+from contracts.text import elapsed
+from operations.respond.journal import Journal
+from operations.respond.notifications import Notification, Notifier
+from operations.respond.rollback import FlagService, FlagServiceUnavailable, Rollback, RollbackRefused
+from operations.respond.topics import RecentExposures, Tail, read_signals
+from pipeline.decode.decoder import Decoder
+from pipeline.flags_in_use import known_flags
+from pipeline.read.topic_reader import TopicReader
+from pipeline.settings import Settings
+from signals.signal import Signal
+from sinks.storage import open_storage
+
+log = logging.getLogger(__name__)
+
+Status = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
+
+TITLES: Final[dict[Status, str]] = {
+    "changed": "Verifying the rollback",
+    "rolled_back": "Rolled back",
+    "needs_action": "Action needed",
+    "retrying": "Rollback delayed",
+    "unverified": "Rollback not verified yet",
+    "still_exposed": "Rollback failed, exposures continue",
+}
+
+_PAUSE_S: Final = 2
+_SIGNALS: Final = 100_000  # per partition, read at the start
+_USUAL_GAPS: Final = 7  # random arrivals pause that long about once in a thousand times
+_LONGEST_QUIET: Final = 30 * MINUTE
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """The options of the command."""
+
+    service: FlagService | None
+    apply: bool
+    quiet: int
+    """How long a variation must have had no exposure, at least."""
+    grace: int
+    """How long a change may take to reach all services."""
+    pages_url: str
+
+
+class Update(NamedTuple):
+    """Progress on a signal."""
+
+    signal: Signal
+    status: Status
+    detail: str
+
+
+@dataclass(slots=True)
+class _Incident:
+    signals: list[Signal]
+    opened_at: int
+    target: str
+    """The variation that a rollback serves."""
+    change: str = ""
+    changed_at: int = 0
+    closed_at: int = 0
+    reported: set[Status] = field(default_factory=set)
+
+
+class Responder:
+    """Responds to the signals of one pipeline."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        policy: Policy,
+        reader: TopicReader,
+        notifier: Notifier,
+        show: Callable[[Update], None],
+    ) -> None:
+        self._settings = settings
+        self._policy = policy
+        self._reader = reader
+        self._notifier = notifier
+        self._show = show
+        self._storage = open_storage(settings.lake)
+        self._journal = Journal(self._storage, apply=policy.apply)
+        self._signals = Tail(reader, settings.signals_topic, _SIGNALS)
+        self._seen: set[str] = set()
+        self._ended: set[str] = set()
+        self._incidents: list[_Incident] = []
+        self._exposures: RecentExposures | None = None
+        self._book = ContractBook()
+
+    def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
+        """Respond until stopped. Only the first step raises KafkaError: it shows a wrong setting."""
+        self._read_flag_files()
+        self.step(clock)
+        while not stop.wait(_PAUSE_S):
+            try:
+                self.step(clock)
+            except KafkaError as error:
+                log.warning("retrying: %s", error)
+
+    def step(self, clock: Callable[[], int]) -> None:
+        """Read new signals, change flags, and check earlier changes."""
+        try:
+            self._admit(read_signals(self._signals), clock())
+            for incident in self._incidents:
+                if not incident.change and not incident.closed_at:
+                    self._act(incident, clock)
+            self._verify_all(clock())
+        finally:
+            self._report_unverified(clock())
+
+    def _admit(self, signals: list[Signal], now: int) -> None:
+        self._ended.update(signal.id for signal in signals if signal.ended is not None)
+        if signals:
+            self._read_flag_files()
+
+        for signal in signals:
+            if signal.id in self._seen or signal.time < now - DAY:
+                continue
+            self._seen.add(signal.id)
+            change = self._journal.read(signal, "changed")
+            if self._journal.read(signal, "closed") or (signal.id in self._ended and not change):
+                continue
+
+            incident = self._incident_of(signal, now)
+            incident.signals.append(signal)
+            if change:
+                incident.change = change
+                incident.changed_at = now
+            elif incident.closed_at:
+                self._journal.write(signal, "closed", "rolled_back")
+                self._show(Update(signal, "rolled_back", "An earlier rollback covers this signal."))
+            elif incident.change:
+                self._journal.write(signal, "changed", incident.change)
+
+    def _incident_of(self, signal: Signal, now: int) -> _Incident:
+        """Return the incident that a signal joins. After an escalation, new harm gets a new attempt."""
+        for incident in self._incidents:
+            is_current = "still_exposed" not in incident.reported or incident.closed_at
+            if is_current and _subject(incident.signals[0]) == _subject(signal):
+                return incident
+        incident = _Incident([], now, self._target(signal.flag_key))
+        self._incidents.append(incident)
+        return incident
+
+    def _act(self, incident: _Incident, clock: Callable[[], int]) -> None:
+        try:
+            incident.change = self._roll_back(incident, clock())
+        except FlagServiceUnavailable as error:
+            log.warning("retrying: %s", error)
+            if clock() - incident.opened_at >= MINUTE:
+                self._report(incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.")
+        except RollbackRefused as error:
+            incident.closed_at = clock()
+            self._report(incident, "needs_action", f"No automatic rollback: {error}.")
+        else:
+            incident.changed_at = clock()
+            for signal in incident.signals:
+                self._journal.write(signal, "changed", incident.change)
+            self._show(Update(incident.signals[0], "changed", f"{incident.change}."))
+
+    def _roll_back(self, incident: _Incident, now: int) -> str:
+        signal = max(incident.signals, key=lambda signal: (signal.id not in self._ended, signal.time))
+        objections = {
+            "the signal is only a warning": signal.severity != "severe",
+            f"only the segment {signal.segment} is affected": signal.segment is not None,
+            f"a rollback would serve {incident.target}, which is itself affected": signal.variation == incident.target,
+            "the signal ended before the flag could be changed": signal.id in self._ended,
+            "the signal is more than an hour old": signal.time < now - HOUR,
+        }
+        for objection, applies in objections.items():
+            if applies:
+                raise RollbackRefused(objection)
+        if self._policy.service is None:
+            raise RollbackRefused("no flag service is configured")
+
+        try:
+            return self._policy.service.roll_back(Rollback(signal, incident.target, self._policy.apply))
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
+            problem = f"the flag service gave an unexpected answer ({type(error).__name__})"
+            raise FlagServiceUnavailable(f"{problem}; check --url and --environment") from error
+
+    def _verify_all(self, now: int) -> None:
+        self._incidents = [incident for incident in self._incidents if _is_watched(incident, now)]
+        changed = [incident for incident in self._incidents if incident.change]
+        if not changed:
+            self._exposures = None
+            return
+
+        if self._exposures is None:
+            decoder = Decoder(self._book, self._settings.max_value_bytes, self._settings.max_future)
+            self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
+        self._exposures.update(now)
+        for incident in changed:
+            self._verify(incident, self._exposures.times(incident.signals[0], incident.target), now)
+
+    def _verify(self, incident: _Incident, exposures: list[int], now: int) -> None:
+        last = max([incident.changed_at, *exposures])
+        if incident.closed_at:
+            if last > incident.closed_at:  # restarted: the next signal is about new harm
+                self._incidents.remove(incident)
+        elif now - last >= max(self._policy.quiet, _telling_pause(exposures)):
+            incident.closed_at = now
+            self._report(incident, "rolled_back", f"{incident.change}. No exposures for {elapsed(now - last)}.")
+        elif last - incident.changed_at > self._policy.grace:
+            problem = f"{incident.change}, but exposures still arrive {elapsed(last - incident.changed_at)} later"
+            self._report(incident, "still_exposed", f"{problem}. Check targeting rules, overrides and cached flags.")
+
+    def _report_unverified(self, now: int) -> None:
+        for incident in self._incidents:
+            is_undecided = incident.change and not incident.closed_at and "still_exposed" not in incident.reported
+            if is_undecided and now - incident.changed_at > self._policy.grace + self._policy.quiet + MINUTE:
+                why = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable."
+                self._report(incident, "unverified", f"{incident.change}. {why}")
+
+    def _report(self, incident: _Incident, status: Status, detail: str) -> None:
+        """Show and send a status, once per incident."""
+        if status in incident.reported:
+            return
+        incident.reported.add(status)
+        signals = [*incident.signals]
+        step = "closed" if incident.closed_at else status
+        if all(self._journal.read(signal, step) for signal in signals):
+            return
+
+        def record() -> None:
+            for signal in signals:
+                self._journal.write(signal, step, status)
+
+        self._show(Update(signals[0], status, detail))
+        self._notifier.send(_notification(signals, status, detail, self._policy.pages_url), record)
+
+    def _read_flag_files(self) -> None:
+        try:
+            self._book = known_flags(self._settings.flags, self._storage).contracts
+        except EvidenceError as error:
+            log.warning("flags without a flag file roll back to the variation 'fallback': %s", error)
+
+    def _target(self, flag_key: str) -> str:
+        contract = self._book.flags.get(flag_key)
+        if contract is None:
+            return "fallback"
+        if contract.flag.rollback:
+            return contract.flag.rollback.default_variation
+        return contract.control or "fallback"
+
+
+def _subject(signal: Signal) -> tuple[str | None, ...]:
+    return signal.flag_key, signal.variation, signal.segment, signal.severity
+
+
+def _is_watched(incident: _Incident, now: int) -> bool:
+    """Keep a verified rollback for an hour: slower rules still fire on the harm from before it."""
+    if incident.closed_at:
+        return bool(incident.change) and now - incident.closed_at < HOUR
+    return now - incident.opened_at < DAY
+
+
+def _telling_pause(exposures: list[int]) -> int:
+    """Return how long a pause must last to be more than chance, given the times of recent exposures."""
+    gaps = len(exposures) - 1
+    if gaps < 1:
+        return 0
+    return min(_USUAL_GAPS * (exposures[-1] - exposures[0]) // gaps, _LONGEST_QUIET)
+
+
+def _notification(signals: list[Signal], status: Status, detail: str, pages_url: str) -> Notification:
+    first = signals[0]
+    lines = [f"Rule {signal.rule}: {signal.summary}." for signal in signals]
+    lines.append(detail)
+
+    advice = first.action.scoped if first.segment else first.action.immediate
+    if status == "rolled_back":
+        advice = first.action.aftercare
+    if advice:
+        lines.append(f"Next: {advice}")
+
+    subject = " of ".join(filter(None, (first.variation, first.flag_key)))
+    link = f"{pages_url.rstrip('/')}/signals/{quote(first.id, safe='')}"
+    return Notification(f"{TITLES[status]}: {subject}", lines, link, needs_action=status != "rolled_back")

@@ -1,0 +1,99 @@
+"""Follows the topics of signals and exposures, without a consumer group. Times are µs."""
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import pyarrow as pa
+from pydantic import ValidationError
+
+from contracts.errors import TopicsUnfit
+from contracts.records import Record
+from contracts.times import record_time
+from pipeline.decode.decoder import Decoder
+from pipeline.decode.judge import names_in
+from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from signals.signal import Signal
+
+log = logging.getLogger(__name__)
+
+_LOOK_BACK: Final = 2_000  # records per partition, to learn how frequent exposures usually are
+_KEPT: Final = 20  # times per variation
+
+
+class Tail:
+    """Reads what was added to a topic since the last call."""
+
+    def __init__(self, reader: TopicReader, topic: str, look_back: int) -> None:
+        self._reader = reader
+        self._topic = topic
+        self._look_back = look_back
+        self._next: dict[int, int] = {}
+
+    def read(self) -> Iterator[Sequence[Record]]:
+        """Yield the new records. After an error, the next call yields them again."""
+        spans = self._reader.spans(self._topic)
+        if not spans:
+            raise TopicsUnfit(f"there is no topic {self._topic}; run: evidence topics create")
+
+        unread = {}
+        for partition, (first, end) in spans.items():
+            start = self._next.get(partition, end - self._look_back)
+            if not first <= start <= end:  # expired, or the topic was recreated
+                start = first
+            unread[self._topic, partition] = OffsetSpan(start, end)
+
+        for _, _, records in self._reader.read(unread):
+            yield records
+        self._next = {partition: span.end for partition, span in spans.items()}
+
+
+def read_signals(tail: Tail) -> list[Signal]:
+    """Return the new signals and ends of signals."""
+    signals = []
+    for records in tail.read():
+        for record in records:
+            try:
+                signals.append(Signal.model_validate_json(record.value or b"", extra="ignore"))
+            except ValidationError:
+                log.warning("skipped the record at offset %d: it is not a rollback signal", record.offset)
+    return signals
+
+
+class RecentExposures:
+    """When each variation was last exposed. Refused records count too: their users met the variation all the same."""
+
+    def __init__(self, reader: TopicReader, topic: str, decoder: Decoder) -> None:
+        self._tail = Tail(reader, topic, _LOOK_BACK)
+        self._topic = topic
+        self._decoder = decoder
+        self._times: dict[tuple[str | None, str | None], list[int]] = defaultdict(list)
+        self._is_following = False
+
+    def update(self, now: int) -> None:
+        """Read to the end of the topic. A new record counts as of now, whatever its producer's clock says."""
+        for records in self._tail.read():
+            for flag, variation, time in self._decode(records, now):
+                self._times[flag, variation].append(now if self._is_following else min(time, now))
+        for times in self._times.values():
+            times[:] = sorted(times)[-_KEPT:]
+        self._is_following = True
+
+    def times(self, signal: Signal, target: str) -> list[int]:
+        """Return the last exposures of a signal's variation, in order; without one, of all but the target."""
+        times = []
+        for (flag, variation), seen in self._times.items():
+            is_of_flag = flag is not None and flag in {signal.flag_key, signal.experiment_key}
+            if is_of_flag and variation != target and signal.variation in {None, variation}:
+                times += seen
+        return sorted(times)
+
+    def _decode(self, records: Sequence[Record], now: int) -> Iterator[tuple[str | None, str | None, int]]:
+        decoded = self._decoder.decode("exposure", self._topic, records, now)
+        events = decoded.events
+        columns = (events["flag_key"], events["variation"], events["record_time"].cast(pa.int64()))
+        yield from zip(*(column.to_pylist() for column in columns), strict=True)
+        for refusal in decoded.refused:
+            names = names_in(refusal.record, self._decoder.book)
+            yield names.flag, names.variation, record_time(refusal.record.timestamp)

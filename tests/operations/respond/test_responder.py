@@ -1,0 +1,152 @@
+"""From signals to verified rollbacks and notifications, on a simulated clock."""
+
+import threading
+
+import pytest
+
+from contracts.durations import HOUR, MINUTE
+from operations.respond.notifications import Notifier
+from operations.respond.responder import Policy, Responder
+from operations.respond.services import flag_service
+from pipeline.settings import Settings
+from tests.contracts.records import a_record
+from tests.memory_reader import MemoryReader
+from tests.operations.respond.doubles import webhook
+from tests.pipeline.lab import FLAG, exposure
+from tests.signals.test_signal import DAY, SIGNAL
+from tests.waiting import until
+
+pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
+
+
+class Scene:
+    """A responder, its topics, and the webhook that rolls back."""
+
+    def __init__(self, folder, hook, url):
+        (folder / "route.yaml").write_text(FLAG)
+        self.settings = Settings(lake=str(folder / "lake"), flags=folder)
+        self.hook = hook
+        self.service = flag_service("webhook", url=url, token="", project="", environment="")
+        self.topics = MemoryReader({"rollback_signals": {0: []}, "exposures": {0: []}})
+        self.now = SIGNAL.time + 200 * DAY
+        self.statuses = []
+        self.start()
+
+    def start(self, *channels, apply=True):
+        policy = Policy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
+        self.responder = Responder(
+            self.settings, policy, self.topics, Notifier(channels), lambda update: self.statuses.append(update.status)
+        )
+
+    def publish(self, topic, value):
+        log = self.topics.logs[topic][0]
+        log.append(a_record(value, len(log), timestamp=self.now // 1000))
+
+    def signal(self, **changes):
+        self.publish("rollback_signals", SIGNAL.model_copy(update={"time": self.now, **changes}).to_bytes())
+
+    def after(self, minutes, serving="control", **fields):
+        """Let time pass with traffic of one variation; return what was reported."""
+        self.statuses.clear()
+        for _ in range(round(minutes * 12)):
+            self.now += MINUTE // 12
+            self.publish("exposures", exposure("conv_1", 0, serving, **fields))
+            self.responder.step(lambda: self.now)
+        return self.statuses
+
+
+@pytest.fixture
+def scene(tmp_path):
+    hook = webhook()
+    with hook.serving() as url:
+        yield Scene(tmp_path, hook, url)
+
+
+def test_harm_leads_to_one_change_and_one_notification_without_markup(scene):
+    chat = webhook()
+    with chat.serving() as url:
+        scene.start(url.replace("http", "json"))
+        scene.signal(summary="<!channel> @everyone [click](https://evil.example) *now*\n# _x_ snake_case")
+        scene.signal(id="second rule")
+        scene.publish("rollback_signals", b"not a signal")
+        assert scene.after(0.5, "candidate") == ["changed"]
+        assert scene.after(1.5) == ["rolled_back"]
+        scene.signal(id="slower rule")
+        assert scene.after(2) == ["rolled_back"]
+        until(lambda: chat.changes, what="the notification")
+
+    assert len(scene.hook.changes) == 1
+    [(_, _, sent)] = chat.changes
+    assert sent["title"] == "Rolled back: candidate of route"
+    hostile, _, done, link = sent["message"].splitlines()
+    assert not [markup for markup in (*"<>@[]*#", "://", "_x_") if markup in hostile]
+    assert "snake_case" in hostile
+    assert done == "Posted the signal to the webhook. No exposures for 1 min."
+    assert link == f"https://evidence.example.com/signals/{SIGNAL.id}"
+
+
+@pytest.mark.parametrize("fields", [{}, {"failed": "perhaps"}], ids=["valid", "refused"])
+def test_exposures_that_continue_are_escalated_once(scene, fields):
+    scene.signal()
+    assert scene.after(5, "candidate", **fields) == ["changed", "still_exposed"]
+    assert scene.after(2) == ["rolled_back"]
+
+
+def test_a_usual_pause_of_rare_exposures_proves_nothing(scene):
+    for _ in range(3):
+        scene.after(2)
+        scene.after(0.1, "candidate")
+    scene.signal()
+    assert scene.after(10) == ["changed", "unverified"]
+    assert scene.after(6) == ["rolled_back"]
+
+
+def test_a_restarted_responder_repeats_nothing_and_acts_on_new_harm(scene):
+    scene.signal()
+    assert scene.after(0.5) == ["changed"]
+    scene.start()
+    assert scene.after(2) == ["rolled_back"]
+    assert scene.after(1, "candidate") == []
+    scene.signal(id="new harm")
+    assert scene.after(2) == ["changed", "rolled_back"]
+    scene.start()
+    assert scene.after(3, "candidate") == []
+    assert len(scene.hook.changes) == 2
+
+
+def test_a_dry_run_does_not_use_up_the_signal(scene):
+    scene.signal()
+    scene.start(apply=False)
+    assert (scene.after(1), scene.hook.changes) == (["needs_action"], [])
+    scene.start()
+    assert scene.after(0.5) == ["changed"]
+
+
+def test_signals_that_need_a_person_change_nothing(scene):
+    scene.signal(id="1", severity="warning")
+    scene.signal(id="2", segment="plan=pro")
+    scene.signal(id="3", variation="control")
+    scene.signal(id="4", time=scene.now - 2 * HOUR)
+    scene.signal(id="over")
+    scene.signal(id="over", ended=scene.now)
+    assert (scene.after(2), scene.hook.changes) == (["needs_action"] * 4, [])
+
+
+def test_a_redirect_to_a_login_page_is_no_rollback(scene):
+    scene.hook.status = 302
+    scene.signal()
+    assert scene.after(2) == ["needs_action"]
+
+
+def test_an_outage_is_retried_while_the_chat_hangs(scene):
+    chat = webhook()
+    released = threading.Event()
+    chat.answer = lambda *_: (200, released.wait())
+    with chat.serving() as url:
+        scene.start(url.replace("http", "json") + "?rto=600")
+        scene.hook.status = 503
+        scene.signal()
+        assert scene.after(2, "candidate") == ["retrying"]
+        scene.hook.status = 200
+        assert scene.after(0.5) == ["changed"]
+        released.set()
