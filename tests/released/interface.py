@@ -29,9 +29,6 @@ def assert_kept(things: Mapping[str, Iterable[str]]) -> None:
     """
     kinds = {thing.split()[0] for thing in things}
     gone = [thing for thing in _released() if thing.split()[0] in kinds and thing not in things]
-    if thing.startswith("client "):  # a new method may have required arguments
-        new_methods = now - before
-        demanded = {name for name in demanded if name.rpartition(".")[0] not in new_methods}
     assert not gone, f"gone: {', '.join(gone)}. {REMEDY}"
     for thing, members in things.items():
         _compare(thing, {*members})
@@ -54,6 +51,9 @@ def _compare(thing: str, now: set[str]) -> None:
         return
     gone = {name for name in before if not {name, _optional(name), f"{name}*"} & now}
     demanded = {name for name in now - before if before and name != _optional(name)}
+    if thing.startswith("client "):  # a new method may have required arguments
+        new_methods = now - before
+        demanded = {name for name in demanded if name.rpartition(".")[0] not in new_methods}
     assert not gone, f"gone from {thing}: {', '.join(sorted(gone))}. {REMEDY}"
     assert not demanded, f"{thing} did not need {', '.join(sorted(demanded))}; make it optional"
 
