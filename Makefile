@@ -1,6 +1,7 @@
 # `make` lists what there is. Everything runs from .venv in this checkout, which `make venv` builds from the locks.
 
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
+NEWEST_PYTHON ?= 3.15
 BIN := .venv/bin
 # uv installs in a tenth of the time of pip; behind a mirror, name it in UV_DEFAULT_INDEX
 INSTALL := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python --no-deps
@@ -12,7 +13,7 @@ COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-ver
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo test guarantees chaos fmt lint bench recovery broker lock release
+.PHONY: help venv demo test newest guarantees chaos fmt lint bench recovery broker lock release
 
 help: ## list these recipes
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 10
@@ -24,6 +25,12 @@ demo: venv ## publish a planted A/B test to a broker of its own, run the worker,
 
 test: lint ## what CI runs: lint, and all tests with both brokers
 	$(BIN)/pytest $(BESIDE)
+
+newest: venv ## install as a user would, without locks or a compiler, on the newest supported Python, and run the demo
+	$(BIN)/uv venv --quiet --clear --python $(NEWEST_PYTHON) build/newest
+	$(BIN)/uv build --quiet --wheel --no-build-isolation --python $(BIN)/python --out-dir build/newest
+	$(BIN)/uv pip install --quiet --system-certs --python build/newest --only-binary :all: "$$(echo build/newest/*.whl)[demo]"
+	build/newest/bin/evidence demo --events 2000 --home build/newest/demo
 
 guarantees: venv ## run the tests that docs/guarantees.md names
 	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(BESIDE) $$(sed -nE 's/.*\[`(\w+)`\]\(\.\.\/(.+)\).*/\2::\1/p' docs/guarantees.md)

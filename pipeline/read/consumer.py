@@ -27,11 +27,11 @@ from aiokafka.errors import (
     TopicAuthorizationFailedError,
 )
 from aiokafka.structs import OffsetAndMetadata, TopicPartition
-from faust.transport.drivers import aiokafka as driver
 from faust.types import TP, ConsumerMessage, StreamT
 
 from pipeline.read.background_tasks import refusal
 from pipeline.read.connection import connection
+from pipeline.read.faust_driver import driver
 from pipeline.read.fetch import Fetch, fetch_whole_batches
 from pipeline.settings import Settings
 

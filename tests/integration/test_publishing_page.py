@@ -1,6 +1,6 @@
 """The programs that publish, in examples/ and on the page on envelopes, send valid events to the right partitions.
 
-The examples for Node.js and Go fetch packages, which takes up to a minute. They run if EVERY_PRODUCER is set.
+The examples for Node.js and Go fetch packages, which takes up to a minute. They run if CI is set, as .ci/run does.
 """
 
 import os
@@ -29,7 +29,7 @@ PROGRAMS: Final = {
     "publish.go": ("main.go", ["go mod init publish", "go get github.com/twmb/franz-go/pkg/kgo", "go run ."]),
 }
 """By example: the name that a user gives the file, and what to type to run it."""
-FETCHES: Final = pytest.mark.skipif("EVERY_PRODUCER" not in os.environ, reason="fetches packages: set EVERY_PRODUCER")
+FETCHES: Final = pytest.mark.skipif("CI" not in os.environ, reason="fetches packages: set CI=true")
 
 
 def made_for_a_topic(bootstrap: str, *programs: str) -> tuple[str, list[str]]:
@@ -101,6 +101,7 @@ def assert_publishes(name: str, bootstrap: str, directory: Path) -> None:
     """Run the example as a user would, and read its event."""
     file, commands = PROGRAMS[name]
     if shutil.which(commands[-1].split()[0]) is None:
+        assert "CI" not in os.environ, f"install {commands[-1].split()[0]}"
         pytest.skip(f"{commands[-1].split()[0]} is not installed")
     try:
         jars = kafka_jars()  # Java's client is among them
