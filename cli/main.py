@@ -29,6 +29,7 @@ class Listed(NamedTuple):
 
 COMMANDS: Final = {
     "demo": Listed("cli.demo", "demo", "Run an A/B test with planted faults on a broker of its own."),
+    "import": Listed("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
     "topics": Listed("cli.topics", "topics", "Create the topics, or check them."),
     "worker": Listed("cli.worker", "worker", "Read the topics and write facts to the lake."),
     "readout": Listed("cli.readout", "readout", "Propose what to do: expand, continue, pause or roll back."),

@@ -1,11 +1,9 @@
 """The README is correct: its code and commands run, its tables are complete, its links work."""
 
 import json
-import random
 import re
 import time
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -48,25 +46,9 @@ def test_commands_for_a_cluster_are_also_on_the_page_on_running_workers() -> Non
 
 def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> None:
     page = docs("first-readout")
-    [sample], [flag_file], [program] = (blocks("", language, page) for language in ("text", "yaml", "python"))
-    (tmp_path / "flags").mkdir()
-    (tmp_path / "flags" / "ticket_model.yaml").write_text(flag_file.text)
-    (tmp_path / "tickets.csv").write_text(tickets(sample.text.splitlines()[0]))
-    assert (tmp_path / "tickets.csv").read_text().startswith(sample.text)
-    with embedded_broker() as bootstrap:
-        (tmp_path / "publish.py").write_text(program.text.replace("localhost:9092", bootstrap))
-        rehearse(Terminal(tmp_path, {"EVIDENCE_BOOTSTRAP_SERVERS": bootstrap}), exchanges("3. Read it", page))
-
-
-def tickets(header: str) -> str:
-    """Return 3,000 tickets of a week, of which the larger model solves more at the same cost."""
-    chance, lines = random.Random(7), [header]  # noqa: S311  # not a secret
-    for number in range(1, 3_001):
-        at = datetime(2026, 6, 8, 8, tzinfo=UTC) + timedelta(seconds=180 * number)
-        model, share = chance.choice([("small", 0.6), ("large", 0.75)])
-        solved, cost = int(chance.random() < share), chance.lognormvariate(-4.3, 0.3)
-        lines.append(f"T-{number},{at:%Y-%m-%dT%H:%M:%SZ},{model},{solved},{cost:.4f}")
-    return "\n".join(lines)
+    [sample] = blocks("", "text", page)
+    assert (ROOT / "examples" / "tickets.csv").read_text().startswith(sample.text)
+    rehearse(Terminal(tmp_path), exchanges("", page))
 
 
 # the client

@@ -115,32 +115,48 @@ class Sheet:
 
 
 @contextmanager
-def open_sheets(
-    files: Sequence[DataFile], titles: Collection[str], *, keep_others: bool = False, reject: Reject = refuse
-) -> Iterator[list[Sheet]]:
-    """Open files that must have columns with these titles. Their other columns are only read on request."""
-    is_parquet = dict(zip(files, parallel(DataFile.is_parquet, files), strict=True))
-    parquet = [file for file in files if is_parquet[file]]
-    texts = [file for file in files if not is_parquet[file]]
-
-    with TemporaryDirectory(prefix="evidence-") as spill:
+def scratch_database() -> Iterator[duckdb.DuckDBPyConnection]:
+    """Open a database for sheets, which spills to a temporary folder."""
+    with TemporaryDirectory(prefix="evidence-") as spill, _explained("the data"):
         config = {"autoinstall_known_extensions": False, "temp_directory": spill}
         with closing(duckdb.connect(config=config)) as connection:
             connection.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
-            if files[0].bucket:
-                connection.register_filesystem(files[0].bucket)
+            yield connection
 
-            sheets = [*_open_parquet(connection, parquet)]
-            for number, file in enumerate(texts):
-                with closing(read_lines(file)) as lines, _explained(file.name):
-                    text = Csv(file.name, lines, titles)
-                    if not text.header:
-                        continue
-                    places = {find_column(file.name, title, text.header) for title in titles}
-                    if keep_others:
-                        places.update(range(len(text.header)))
-                    sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(places), reject))
-            yield sheets
+
+@contextmanager
+def open_sheets(files: Sequence[DataFile], titles: Collection[str]) -> Iterator[list[Sheet]]:
+    """Read some columns of files into a database of their own."""
+    with scratch_database() as connection:
+        yield read_sheets(connection, files, titles)
+
+
+def read_sheets(
+    connection: duckdb.DuckDBPyConnection,
+    files: Sequence[DataFile],
+    titles: Collection[str],
+    *,
+    keep_others: bool = False,
+    reject: Reject = refuse,
+) -> list[Sheet]:
+    """Read files that must have columns with these titles. Their other columns are only kept on request."""
+    is_parquet = dict(zip(files, parallel(DataFile.is_parquet, files), strict=True))
+    parquet = [file for file in files if is_parquet[file]]
+    texts = [file for file in files if not is_parquet[file]]
+    if bucket := next((file.bucket for file in parquet if file.bucket), None):
+        connection.register_filesystem(bucket)
+
+    sheets = [*_open_parquet(connection, parquet)]
+    for number, file in enumerate(texts):
+        with closing(read_lines(file)) as lines, _explained(file.name):
+            text = Csv(file.name, lines, titles)
+            if not text.header:
+                continue
+            places = {find_column(file.name, title, text.header) for title in titles}
+            if keep_others:
+                places.update(range(len(text.header)))
+            sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(places), reject))
+    return sheets
 
 
 def find_column(file: str, title: str, header: Sequence[str]) -> int:
