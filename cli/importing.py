@@ -28,9 +28,7 @@ def _column(text: str, metavar: str = "COLUMN") -> Any:  # noqa: ANN401 - as typ
 
 
 def import_files(  # noqa: PLR0913 - the options of the command
-    files: Annotated[
-        list[str], typer.Argument(metavar="FILE...", help="CSV or Parquet tables, or events as JSON Lines.")
-    ],
+    files: Annotated[list[str], typer.Argument(metavar="FILE", help="CSV or Parquet tables, or events as JSON Lines.")],
     *,
     local: Annotated[bool, typer.Option("--local", help="Use no Kafka: write the lake and print the readout.")] = False,
     flag: Annotated[

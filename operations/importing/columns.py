@@ -36,7 +36,7 @@ _USUAL_NAMES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
 }
 """Patterns for names in snake case, the most telling first."""
 
-_NOT_METRICS: Final = re.compile(r"|(\w+_)?id|index(_level_\d+)?|unnamed_\d+|\w+_at")
+_NOT_METRICS: Final = re.compile(r"|(\w+_)?id|index(_level_\d+)?|unnamed_\d+|\w+_at|time|day")
 _SAMPLE: Final = 1_000
 
 

@@ -114,7 +114,9 @@ class Import:
 
         titles = [*columns.values(), *choices.metrics, *choices.attributes]
         sheets = read_sheets(connection, files, titles, keep_others=True, reject=self._reject)
-        layouts = [find_layout(sheet, columns, metrics) for sheet in sheets]
+        layouts = [find_layout(sheet, columns, metrics) for sheet in sheets if sheet.select("line", "LIMIT 1")]
+        if not layouts:
+            return
         contract = contract or self._add_starter(flag_key, profile_tables(layouts))
         if flag_key not in self._result.flags:
             self._result.flags.append(flag_key)

@@ -14,6 +14,7 @@ from contracts.errors import SettingsError
 from contracts.flag_files import Goal
 from contracts.flags import Contract, load_contract
 from contracts.limits import QUOTED_LENGTH
+from contracts.lookalikes import hidden_in_name
 from contracts.text import elapsed, shortened
 from operations.importing.columns import snake_case
 from sinks.files.text import cite
@@ -60,7 +61,7 @@ class Choices:
 
 def starter_contract(flag_key: str, profile: Profile, choices: Choices, directory: Path) -> Contract:
     """Return a contract for a new file in the directory, without writing it."""
-    variations = sorted(profile.variations)
+    variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # those are bad rows
     if not 1 < len(variations) <= MOST_VARIATIONS:
         found = shortened(", ".join(variations), QUOTED_LENGTH) or "none"
         raise SettingsError(

@@ -16,6 +16,7 @@ from operations.importing.spool import Spool
 from operations.importing.starter import MOST_VARIATIONS, Profile
 from sinks.files.cells import END_OF_DAY, is_midnight
 from sinks.files.delimited import BadRow, Reject
+from sinks.files.sheets import Column
 from sinks.files.text import cite
 from sinks.query.sql_text import literal
 
@@ -73,6 +74,10 @@ class TableImport:
         if "variation" not in roles:
             meaning = "the file's name is the variation" if self._is_exposed else "rows are outcomes of known units"
             yield f"  no variation column (--variation): {meaning}"
+        used = {reading.column for reading in (*roles.values(), *self.layout.numbers.values())}
+        used.update(self._attribute_columns().values())
+        if ignored := [column.title for column in self.layout.sheet.columns if column.title and column not in used]:
+            yield f"  ignored columns (--metric, --attribute): {shortened(', '.join(ignored), MESSAGE_LENGTH)}"
         if unfed := [metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None]:
             yield f"  no column for the metrics: {', '.join(unfed)}"
 
@@ -172,13 +177,17 @@ class TableImport:
             return False
         return bool(self.layout.sheet.select("line", f"WHERE NOT {is_midnight(time.column.cell, time.value)} LIMIT 1"))
 
-    def _attributes(self) -> str:
+    def _attribute_columns(self) -> dict[str, Column]:
         units = filter(None, (metric.unit for metric in self.contract.all_metrics))
         names = {snake_case(name): name for name in (*self.attributes, *units, *(self.contract.attributes or ()))}
-        cells = {}
+        columns = {}
         for column in self.layout.sheet.columns:
             if name := names.get(snake_case(column.title)):
-                cells[name] = f"{column.cell}::VARCHAR"
+                columns[name] = column
+        return columns
+
+    def _attributes(self) -> str:
+        cells = {name: f"{column.cell}::VARCHAR" for name, column in self._attribute_columns().items()}
         return f"json_merge_patch('{{}}', {_json(cells)})" if cells else "NULL::JSON"  # without the empty ones
 
     def _exposure_fields(self) -> dict[str, str]:

@@ -36,13 +36,14 @@ class User:
 
     def __init__(self, folder):
         self.folder = folder
+        self.notes = []
         self.settings = Settings(lake=str(folder / "lake"), flags=folder / "flags")
 
     def imports(self, name, *lines, local=True, **options):
         if lines:
             (self.folder / name).write_text("\n".join(lines))
         request = ImportRequest([str(self.folder / name)], local, **options)
-        return Import(self.settings, request, lambda _: None, lambda *_: None).run()
+        return Import(self.settings, request, self.notes.append, lambda *_: None).run()
 
     def query(self, sql):
         with closing(connect(self.settings.lake)) as lake:
@@ -86,9 +87,10 @@ def test_bad_rows_are_reported_by_line_and_the_others_count(user):
         "d,2026-06-07,new,3 EUR": "'3 EUR' in the column 'cost'",
         "e,2026-06-07,new,1,5": "has 5 cells",
         "f,2999-06-07,new,1": "ahead of the clock",
+        "g,2026-06-07,n\x1bew,1": "has no variation",
     }
     result = user.imports("calls.csv", HEADER, *good, *bad)
-    assert [row.line for row in result.bad_rows] == [4, 5, 6, 7, 8]
+    assert [row.line for row in result.bad_rows] == [4, 5, 6, 7, 8, 9]
     assert all(reason in row.reason for row, reason in zip(result.bad_rows, bad.values(), strict=True))
     assert user.query("SELECT unit_id, cost FROM units_calls") == [("a", 2), ("b", None)]
 
@@ -110,6 +112,11 @@ def test_columns_feed_the_metrics_of_an_existing_flag_file(user):
 def test_equal_rows_without_unit_or_time_are_separate_units(user):
     counts = [user.imports("x.csv", "group,solved", "a,1", "a,1", last).events for last in ("b,0", "b,1", "b,0")]
     assert counts == [6, 6, 0]
+
+
+def test_a_column_that_is_not_imported_is_named(user):
+    user.imports("x.csv", "group,solved,cost", "a,1,$2", "b,0,$3")
+    assert "ignored columns (--metric, --attribute): cost" in user.notes[0]
 
 
 def test_names_stay_text_in_the_starter_file(user):
@@ -139,6 +146,7 @@ def test_events_are_read_from_json_lines(user):
     ("lines", "problem"),
     [
         (["variant;cost", "a;1.200", "b;950"], "may be read as"),
+        ([HEADER], "has no rows"),
         (["id,cost", "a,1"], "name it with --variation"),
         (["variant,note", "a,x", "b,y"], "name a column with --metric"),
     ],
