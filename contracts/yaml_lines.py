@@ -102,6 +102,12 @@ class _Composer(Composer):
 class _Constructor(RoundTripConstructor):
     """Reads times and the values << and = as text."""
 
+    def construct_object(self, node: Any, deep: bool = False) -> Any:  # noqa: ANN401, FBT001, FBT002 - the parent's
+        try:
+            return super().construct_object(node, deep)
+        except ValueError:
+            raise ComposerError(None, None, "the number is malformed or too long", node.start_mark) from None
+
 
 for _kind in ("timestamp", "merge", "value"):
     _Constructor.add_constructor(f"tag:yaml.org,2002:{_kind}", RoundTripConstructor.construct_scalar)

@@ -4,6 +4,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing
+from functools import lru_cache
 from itertools import islice
 from typing import Final
 
@@ -80,9 +81,9 @@ class EventReader:
 
     def _note(self, event: Event) -> None:
         profile = self._profiles[event.flag_key, event.experiment_key]
-        if isinstance(event, Exposure):
+        if type(event) is Exposure:
             profile.variations.add(event.variation)
-        elif isinstance(event, Outcome):
+        elif type(event) is Outcome:
             for name, value in event.metrics.items():
                 profile.note_field(event.event, name, is_binary=value in {0, 1})
 
@@ -91,21 +92,32 @@ def _parse(text: str) -> tuple[Kind, Event]:
     """Return an event, whose kind is known by its fields. Raises ValueError with the reason."""
     try:
         fields = from_json(text)
-        names = {name.replace("_", "").lower() for name in fields.keys()}  # noqa: SIM118 - fails for a list
+        kind = _kind_of(*fields.keys())
     except (ValueError, AttributeError):
         raise ValueError("the line is not a JSON object; write one event per line") from None
 
-    kind: Kind = "outcome"
-    if "guardrail" in names:
-        kind = "guardrail"
-    elif "modelroute" in names and ("assignmentunit" in names or "promptversion" in names):
-        kind = "exposure"
-
     try:
-        event = MODELS[kind].model_validate(standardized(kind, fields)[0])
-    except ValidationError as invalid:
-        problem = invalid.errors()[0]
-        raise ValueError(f"invalid {kind}: {'.'.join(map(str, problem['loc']))}: {problem['msg']}") from None
+        event = MODELS[kind].model_validate(fields)
+    except ValidationError:
+        event = _read_other_form(kind, fields)
     if event.timestamp is None:
         raise ValueError("the event has no timestamp; add when it happened")
     return kind, event
+
+
+@lru_cache(maxsize=1024)
+def _kind_of(*fields: str) -> Kind:
+    names = {name.replace("_", "").lower() for name in fields}
+    if "guardrail" in names:
+        return "guardrail"
+    if "modelroute" in names and ("assignmentunit" in names or "promptversion" in names):
+        return "exposure"
+    return "outcome"
+
+
+def _read_other_form(kind: Kind, fields: dict[str, object]) -> Event:
+    try:
+        return MODELS[kind].model_validate(standardized(kind, fields)[0])
+    except ValidationError as invalid:
+        problem = invalid.errors()[0]
+        raise ValueError(f"invalid {kind}: {'.'.join(map(str, problem['loc']))}: {problem['msg']}") from None

@@ -145,7 +145,8 @@ def test_the_page_states_every_limit():
     assert stated == [f"{value:,}" for name, value in vars(limits).items() if name.isupper()]
 
 
-def test_an_error_in_a_flag_file_is_short():
+@pytest.mark.parametrize("start", ["*", "1"], ids=["alias", "number"])
+def test_an_error_in_a_flag_file_is_short_and_has_its_line(start):
     with pytest.raises(ContractError, match=r"flag\.yaml:2: ") as error:
-        load_contract(f"flag:\n  key: *{'x' * 50_000}\n", "flag.yaml")
+        load_contract(f"flag:\n  key: {start}{'9' * 50_000}\n", "flag.yaml")
     assert len(str(error.value)) < 400
