@@ -18,9 +18,9 @@ _PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "si
 def command() -> None:
     """Run the command line and end the process."""
     _import_packages()
-    from cli.main import command as run  # noqa: PLC0415 - another `cli` may be first until here
+    from cli.main import main  # noqa: PLC0415 - another `cli` may be first until here
 
-    run()
+    main()
 
 
 def _import_packages() -> None:

@@ -25,7 +25,6 @@ from benchmarks.open_events import START, TOPICS, open_events
 from benchmarks.open_units import OPEN_FOR, SPREAD, freeze, open_writer
 from benchmarks.stream import EXAMPLE, SHAPES, Stream
 from benchmarks.testbed import start_testbed
-from cli.process import leaving
 from pipeline.scheduler import BESIDE
 from sinks.committing.commit import recover
 from sinks.storage import bucket, open_storage
@@ -120,7 +119,6 @@ if __name__ == "__main__":
         case ["worker", home, *arguments]:
             _use(Path(home), LATENCY_S)
             sys.argv[1:] = arguments
-            with leaving():
-                watched.main()
+            watched.main()
         case _:
             sys.exit(__doc__)

@@ -22,7 +22,6 @@ from typing import Any, Final
 from mode.threads import WorkerThread
 
 from cli.main import main as evidence
-from cli.process import leaving, start_faster
 
 MOMENT_S: Final = 0.001
 """Interval of the moments for which it is measured how long a callback that becomes due has to wait."""
@@ -219,6 +218,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    start_faster()
-    with leaving():
-        main()
+    main()

@@ -92,6 +92,7 @@ def errors() -> Iterator[None]:
     except EvidenceError as error:
         _fail(error, Exit.WRONG)
     except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more at exit
         sys.exit(Exit.FINE)  # the reader has seen enough, as in `evidence query … | head`
 
 

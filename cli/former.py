@@ -1,25 +1,38 @@
-"""Settings, commands and options of earlier versions that are gone.
+"""Settings, commands and options that earlier versions had, as hidden commands and options.
 
-Programs that use them keep running. Each use is one line on stderr that says what to use instead.
+Programs that use them keep running. Each use prints one line on stderr that says what to use instead.
 """
 
 import os
-import sys
-from collections.abc import Collection, Iterator, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
 
+import typer
+
+from cli.console import JsonOption, say
 from contracts.errors import SettingsError
 
 
-class Gone(NamedTuple):
-    """What a command or an option does instead, and advice.
+@dataclass(frozen=True, slots=True)
+class FormerCommand:
+    """A command that has nothing to do any more."""
 
-    Of an option, it is the one that replaces it, `{}` being the value; of a command, what it prints with --json, now
-    that there is nothing to do. None is an error: without it, something else would happen than was asked.
-    """
-
-    instead: str | None
     advice: str
+    json: str | None
+    """What it prints with --json; None if using it is an error."""
+
+
+@dataclass(frozen=True, slots=True)
+class FormerOption:
+    """An option that is ignored, translated or refused."""
+
+    advice: str
+    is_refused: bool = False
+    """Whether ignoring it would do something other than was asked."""
+    takes_value: bool = True
+    values: Mapping[str, str | None] = field(default_factory=dict)
+    """If only some values are accepted: each with the parameter that it switches on, if any."""
 
 
 _STOPPED: Final = "refused records do not stop a partition; `evidence dlq ls` counts them"
@@ -29,82 +42,87 @@ SETTINGS: Final = dict.fromkeys(
     ("EVIDENCE_BREAKER_SHARE", "EVIDENCE_BREAKER_MINIMUM", "EVIDENCE_BREAKER_IN_A_ROW"), _STOPPED
 )
 COMMANDS: Final = {
-    "resume": Gone("[]", _STOPPED),
-    "compact": Gone('{"tables": [], "busy": []}', "workers merge small files, see EVIDENCE_COMPACT_INTERVAL"),
-    "contracts export": Gone(None, "use `evidence contracts schema`"),
-    "dlq export": Gone('{"letters": 0, "files": 0}', 'run: evidence query "SELECT * FROM refused"'),
+    "resume": FormerCommand(_STOPPED, "[]"),
+    "compact": FormerCommand("workers merge small files, see EVIDENCE_COMPACT_INTERVAL", '{"tables": [], "busy": []}'),
+    "contracts export": FormerCommand("use `evidence contracts schema`", None),
+    "dlq export": FormerCommand('run: evidence query "SELECT * FROM refused"', '{"letters": 0, "files": 0}'),
 }
-OPTIONS: Final = {  # an option with a value has a `=`
+OPTIONS: Final = {
     "contracts check": {
-        "--fail-on=error": Gone("", "errors always exit with 1"),
-        "--fail-on=": Gone("--strict", "use --strict"),
-        "--format=text": Gone("", "text is the default"),
-        "--format=json": Gone("--json", "use --json"),
-        "--format=": Gone(None, "use --json"),
+        "--fail-on": FormerOption("use --strict to fail on warnings", values={"error": None, "warning": "strict"}),
+        "--format": FormerOption("use --json, or nothing for text", values={"text": None, "json": "as_json"}),
     },
-    "demo": {"--json": Gone("", "query its lake with: evidence query --json")},
-    "dlq ls": {
-        "--offset=": Gone("--at={}", "use --at"),
-        "--topic=": Gone("", "all dead letters are counted"),
-    },
-    "dlq show": {"--topic=": Gone("", "the place of the record names its topic")},
+    "demo": {"--json": FormerOption("query its lake with: evidence query --json", takes_value=False)},
+    "dlq ls": {"--topic": FormerOption("all dead letters are counted")},
+    "dlq show": {"--topic": FormerOption("the place of the record names its topic")},
     "dlq replay": {
-        "--anyway": Gone(None, "only valid records are sent; fix the flag file"),
-        "--max=": Gone(None, _CHOOSE),
-        "--max-replays=": Gone("", "only valid records are sent"),
-        "--offset=": Gone("--at={}", "use --at"),
-        "--rate=": Gone("", "records are sent as fast as the brokers accept them"),
-        "--to=": Gone(None, "records go to the topic that they came from"),
-        "--topic=": Gone(None, _CHOOSE),
+        "--anyway": FormerOption("only valid records are sent; fix the flag file", is_refused=True, takes_value=False),
+        "--max": FormerOption(_CHOOSE, is_refused=True),
+        "--max-replays": FormerOption("only valid records are sent"),
+        "--rate": FormerOption("records are sent as fast as the brokers accept them"),
+        "--to": FormerOption("records go to the topic that they came from", is_refused=True),
+        "--topic": FormerOption(_CHOOSE, is_refused=True),
     },
     "traffic": {
-        "--seed=": Gone("", "no two runs are alike"),
-        "--units=": Gone("", "--rate decides how many units come"),
+        "--seed": FormerOption("no two runs are alike"),
+        "--units": FormerOption("--rate decides how many units come"),
     },
 }
 
 
-def current_arguments(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with today's options, and remove settings that are gone from the environment.
-
-    Exits with 0 for a command that has nothing to do. Raises SettingsError for what is no longer possible.
-    """
+def drop_settings() -> None:
+    """Remove former settings from the environment, where they would be unknown names."""
     for name in SETTINGS.keys() & os.environ.keys():
         del os.environ[name]
-        _say(name, SETTINGS[name])
-    gone = _command(COMMANDS, arguments)
-    if gone is None:
-        return list(_current_options(arguments))
-    output, advice = COMMANDS[gone]
-    if output is None:
-        raise SettingsError(f"evidence {gone} is gone; {advice}")
-    _say(f"evidence {gone}", advice)
-    if "--json" in arguments:
-        print(output)  # noqa: T201 - the result
-    sys.exit(0)
+        _warn(name, SETTINGS[name])
 
 
-def _command(table: Collection[str], arguments: Sequence[str]) -> str | None:
-    """Return the command if the table has it; its name is the first argument or the first two."""
-    return next((name for name in (" ".join(arguments[:2]), *arguments[:1]) if name in table), None)
+def stand_in(name: str) -> typer.Typer:
+    """Return a command in place of a former one; it accepts any arguments."""
+    former = COMMANDS[name]
+    app = typer.Typer(add_completion=False)
+
+    @app.command(name, help=former.advice, context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
+    def run(as_json: JsonOption = False) -> None:
+        if former.json is None:
+            raise SettingsError(f"evidence {name} is gone; {former.advice}")
+        _warn(f"evidence {name}", former.advice)
+        if as_json:
+            say(former.json)
+
+    return app
 
 
-def _current_options(arguments: Sequence[str]) -> Iterator[str]:
-    options = OPTIONS.get(_command(OPTIONS, arguments) or "", {})
-    rest = iter(arguments)
-    for argument in rest:
-        name, equals, value = argument.partition("=")
-        if f"{name}=" in options and not equals:
-            value = next(rest, "")
-        found = options.get(f"{name}={value}") or options.get(f"{name}=") or options.get(argument)
-        if found is None:
-            yield argument
-        elif found.instead is None:
-            raise SettingsError(f"{name} is gone; {found.advice}")
-        else:
-            _say(name, found.advice)
-            yield from filter(None, [found.instead.format(value)])
+def add_options(name: str, command: Any) -> None:  # noqa: ANN401 - typer has no public name for its type
+    """Add the former options of a command, and of its subcommands."""
+    for option, former in OPTIONS.get(name, {}).items():
+        command.params.append(_hidden_option(option, former))
+    for word, subcommand in getattr(command, "commands", {}).items():
+        add_options(f"{name} {word}", subcommand)
 
 
-def _say(what: str, advice: str) -> None:
-    print(f"evidence: {what} is gone; {advice}", file=sys.stderr)  # noqa: T201
+def _hidden_option(name: str, former: FormerOption) -> object:
+    def on_use(context: typer.Context, value: str | None) -> None:
+        if value is None:
+            return
+        if former.is_refused or (former.values and value not in former.values):
+            raise SettingsError(f"{name} is gone; {former.advice}")
+        _warn(name, former.advice)
+        if parameter := former.values.get(value):
+            context.default_map = {**(context.default_map or {}), parameter: True}
+
+    option = typer.Option(name, hidden=True, expose_value=False, is_eager=True, callback=on_use)
+
+    def with_value(_: Annotated[str | None, option] = None) -> None: ...
+
+    def without_value(_: Annotated[bool | None, option] = None) -> None: ...
+
+    app = typer.Typer(add_completion=False)  # typer builds options only from signatures
+    app.command()(with_value if former.takes_value else without_value)
+    (parameter,) = typer.main.get_command(app).params
+    parameter.name = f"former{name}"
+    return parameter
+
+
+def _warn(what: str, advice: str) -> None:
+    typer.echo(f"evidence: {what} is gone; {advice}", err=True)

@@ -4,19 +4,16 @@ Each is a function or a `typer.Typer` in a module of its own, imported when the 
 takes 0.3 s, and would take 1.4 s if it imported them all.
 """
 
-import gc
 import sys
 from importlib import import_module
 from importlib.metadata import version
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from cli import former
 from cli.console import errors, print_any_character, say
-from cli.former import current_arguments
-from cli.process import leaving, start_faster
-from operations.memory import without_collector
 
 
 class Listed(NamedTuple):
@@ -52,49 +49,62 @@ COMMANDS: Final = {
 }
 
 
-def command() -> None:
-    """Run the command line and end the process."""
-    start_faster()
-    with leaving():
-        main()
-
-
 def main() -> None:
     """Run the command line and exit; an error is one line on stderr that says what to do next."""
-    group = _Commands(
-        name="evidence",
-        help="Turn exposures, outcomes and guardrails from Kafka into Parquet facts, each exactly once.",
-        commands={name: TyperCommand(name, help=each.summary) for name, each in COMMANDS.items()},
-        epilog="evidence --version prints the version.",
-        no_args_is_help=True,
-    )
+    app = typer.Typer(cls=_Commands, add_completion=False, no_args_is_help=True)
+    app.callback()(_evidence)
     print_any_character()
-    if sys.argv[1:] == ["--version"]:
-        say(f"evidence {version('evidence-pipeline')}")
-        sys.exit()
     with errors():
-        sys.exit(group(current_arguments(sys.argv[1:]), prog_name="evidence", standalone_mode=False))
+        code = typer.main.get_command(app)(prog_name="evidence", standalone_mode=False)
+        sys.stdout.flush()  # so that a closed pipe is noticed here
+    sys.exit(code)
+
+
+command = main
+"""The entry point in scripts that earlier versions installed."""
 
 
 def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name for its type
     """Import a command and return it as typer runs it."""
-    with without_collector():  # it would scan what imports create again and again: 0.1 s
-        found = getattr(import_module(COMMANDS[name].module), COMMANDS[name].name)
-        gc.freeze()
-    if not isinstance(found, typer.Typer):
+    if name in former.COMMANDS:
+        return typer.main.get_command(former.stand_in(name))
+    app = getattr(import_module(COMMANDS[name].module), COMMANDS[name].name)
+    if not isinstance(app, typer.Typer):
+        function = app
         app = typer.Typer(add_completion=False)
-        app.command(name)(found)
-        found = app
-    return typer.main.get_command(found)
+        app.command(name)(function)
+    loaded = typer.main.get_command(app)
+    former.add_options(name, loaded)
+    return loaded
+
+
+def _print_version(is_asked: bool) -> None:  # noqa: FBT001 - typer calls it
+    if is_asked:
+        say(f"evidence {version('evidence-pipeline')}")
+        raise typer.Exit
+
+
+def _evidence(
+    _: Annotated[bool, typer.Option("--version", help="Print the version.", callback=_print_version)] = False,
+) -> None:
+    """Turn exposures, outcomes and guardrails from Kafka into Parquet facts, each exactly once."""
+    former.drop_settings()
 
 
 class _Commands(TyperGroup):
+    """Lists all commands, and imports only the one that is called."""
+
+    def __init__(self, **options: Any) -> None:  # noqa: ANN401 - those of typer
+        super().__init__(**options)
+        self.commands = {name: TyperCommand(name, help=listed.summary) for name, listed in COMMANDS.items()}
+
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - see `load_command`
-        if (two_words := " ".join(args[:2])) in COMMANDS:  # `signals` takes an ID, so it cannot be a group
-            return two_words, load_command(two_words), args[2:]
-        name, _, rest = super().resolve_command(ctx, args)
-        return name, load_command(str(name)), rest
+        for words in (2, 1):  # `signals` takes an ID, so it cannot be the group of `signals ack`
+            name = " ".join(args[:words])
+            if name in COMMANDS or name in former.COMMANDS:
+                return name, load_command(name), args[words:]
+        return super().resolve_command(ctx, args)  # raises the usual error
 
 
 if __name__ == "__main__":
-    command()
+    main()

@@ -41,7 +41,7 @@ Reasons = Annotated[
     list[str] | None, typer.Option("--reason", help="Only records refused for this reason; repeatable.")
 ]
 Flags = Annotated[list[str] | None, typer.Option("--flag", help="Only records of this flag; repeatable.")]
-At = Annotated[list[str] | None, typer.Option("--at", help="Only the record at outcomes/5/17; repeatable.")]
+At = Annotated[list[str] | None, typer.Option("--at", "--offset", help="Only the record at outcomes/5/17; repeatable.")]
 Since = Annotated[str | None, typer.Option(help="Only records refused since 2026-06-07T10:15:30Z, or in the last 2h.")]
 Until = Annotated[str | None, typer.Option(help="Only records refused before this time, in the same forms.")]
 

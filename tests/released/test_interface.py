@@ -30,13 +30,11 @@ KINDS = ("exposure", "outcome", "guardrail")
 
 
 def test_commands_and_options_stay() -> None:
-    found = {f"command {name}": {"--json"} for name, each in former.COMMANDS.items() if each.instead}
+    found = {f"command {name}": {"--json"} for name, each in former.COMMANDS.items() if each.json}
     for name in COMMANDS:
         found |= {f"command {path}": {*parameters(command)} for path, command in leaves(name, load_command(name))}
     for name, options in former.OPTIONS.items():
-        found[f"command {name}"] |= {
-            option.partition("=")[0] for option, each in options.items() if each.instead is not None
-        }
+        found[f"command {name}"] -= {option for option, each in options.items() if each.is_refused}
     assert_kept(found)
 
 
@@ -54,6 +52,7 @@ def parameters(command: Any) -> Iterator[str]:
     for each in command.params:
         name = each.opts[0] if each.opts[0].startswith("-") else each.name.upper()
         yield f"{name}*" if each.required else name
+        yield from each.opts[1:]
         yield from (f"{name}={value}" for value in get_args(each.type_descriptor.annotation) if isinstance(value, str))
 
 
