@@ -7,6 +7,7 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
+from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import format_time
 from operations.doctor.findings import Detail, Finding, Fine, Result, Share
 from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample
@@ -22,7 +23,6 @@ STEADY: Final = MINUTE // 4
 
 MANY: Final = 20  # events that must agree before a constant delay counts as a wrong clock
 MOST: Final = 0.8  # the part of the delayed events that must agree
-EARLY: Final = 10_000_000  # an outcome joins an exposure that is later by so much (µs)
 _ZONES: Final = frozenset(range(-24, 29)) - {0}  # UTC-12 to UTC+14, in half hours
 _SIZES: Final = ((DAY, "days"), (HOUR, "h"), (MINUTE, "min"), (MINUTE // 60, "s"))
 _UNITS: Final = {"seconds": 1, "milliseconds": 10**3, "microseconds": 10**6, "nanoseconds": 10**9}
@@ -45,7 +45,7 @@ def check_clocks(sample: TopicsSample) -> Iterator[Result]:
     if not found:
         for flag in sample.flags:
             yield from _check_order(flag)
-        if total := sum(len(topic.events) for topic in sample.topics):
+        if total := sum(len(topic.accepted) for topic in sample.topics):
             yield Fine(f"event times agree with the clocks of Kafka and of this machine ({total:,} events)")
 
 
@@ -54,7 +54,7 @@ def _wrong_clocks(
 ) -> Iterator[tuple[str, Detail]]:
     """Yield the time zones and the wrong clocks that explain by how much events are ahead of the true time."""
     # A record whose own time is in the wrong unit says nothing about clocks.
-    events = [event for event in topic.events if _unit(event.sent) == "microseconds"]
+    events = [event for event in topic.accepted if _unit(event.sent) == "microseconds"]
     if not events:
         return
     offset = _offsets(events, None if topic.kind == "exposure" else exposed, now)
@@ -65,7 +65,8 @@ def _wrong_clocks(
     def found(finding: str, chosen: Booleans, what: str) -> tuple[str, Detail]:
         return finding, Detail(f"{topic.name}: {part(chosen)} events are {what}", events[chosen.argmax()].place)
 
-    [(moment, count)] = Counter(event.time for event in events).most_common(1)
+    # Systems that do not know the flag may export a day's events with one time.
+    [(moment, count)] = Counter(event.time for event in events if event.flag).most_common(1) or [(0, 0)]
     sent = [event.sent for event in events if event.time == moment]
     if count >= max(MANY, MOST * len(events)) and max(sent) - min(sent) > PUBLISHING:
         stuck = np.array([event.time == moment for event in events])
@@ -110,7 +111,7 @@ def _offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], i
 def _check_order(flag: FlagSample) -> Iterator[Result]:
     """Check that units are exposed before their outcomes."""
     outcomes = [event for event in flag.outcomes if event.unit in flag.first]
-    early = [event for event in outcomes if event.time < flag.first[event.unit].time - EARLY]
+    early = [event for event in outcomes if event.time < flag.first[event.unit].time - ALLOWED_EARLINESS]
     # Before the sample, the unit may have had another exposure, to which the outcome belongs.
     known_since = flag.topics.exposures.begins + flag.contract.window_us
     part = Share(len(early), len(outcomes))

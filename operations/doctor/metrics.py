@@ -4,6 +4,7 @@ import math
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from operator import attrgetter
 from statistics import median
 from typing import Final
 
@@ -13,7 +14,6 @@ from contracts.times import format_time
 from operations.doctor.clocks import length
 from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample, SampledEvent
-from operations.doctor.units import read_by_unit
 from operations.doctor.variations import are_uneven, by_variation
 
 MANY: Final = 100  # units whose value is never no, before a service is said to leave that out
@@ -24,19 +24,18 @@ _SHOWN: Final = 3
 
 def check_metrics(flag: FlagSample) -> Iterator[Result]:
     """Check the metrics of a flag that has outcomes."""
-    if not flag.outcomes or not flag.contract.all_metrics:
+    has_outcomes = flag.outcomes or (flag.exposures and flag.topics.outcomes.unit_events)
+    if not has_outcomes or not flag.contract.all_metrics:
         return
-    ignored = Counter(odd for event in flag.outcomes for odd in event.odd)
-    reasons = {odd.name: (odd.why, Share(count, len(flag.outcomes))) for odd, count in ignored.items()}
     age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
-    by_unit, delays = read_by_unit(flag.topics), _delays(flag)
-    details, unknown = list[Detail](), list[str]()
+    delays = _delays(flag)
+    details: list[Detail] = []
+    unknown: list[str] = []
     for metric in flag.metrics:
-        if metric.unit or metric.table or (metric.reads, metric.event, metric.field) in by_unit:
+        if metric.table:
             continue
-        events = flag.outcomes if metric.reads == "outcome" else flag.guardrails
-        why, part = reasons.get(str(metric.field), ("", Share(0, 0)))
-        problem = f"{metric.field} is {why} in {part} outcomes" if part.matters else _problem(metric, events, flag)
+        events = _events_for(metric, flag)
+        problem = _names_flag(metric, flag) or _ignored(metric, events) or _problem(metric, events, flag)
         values = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
         if not problem and values:
             problem = _odd_values(metric, values, delays)
@@ -56,12 +55,37 @@ def check_metrics(flag: FlagSample) -> Iterator[Result]:
         yield Fine("outcomes have the values of all metrics, in all variations alike")
 
 
+def _events_for(metric: Metric, flag: FlagSample) -> list[SampledEvent]:
+    """Return the events among which a metric finds its own, by time. A customer's are only those without a flag."""
+    with_flag = [] if metric.unit else flag.with_flag(metric)
+    return sorted([*with_flag, *flag.without_flag(metric)], key=attrgetter("time"))
+
+
+def _names_flag(metric: Metric, flag: FlagSample) -> str | None:
+    """Return that the events of a metric by customer, for example, name the flag, if they do."""
+    if metric.unit is None or any(event.name == metric.event for event in flag.without_flag(metric)):
+        return None
+    if not any(event.name == metric.event for event in flag.with_flag(metric)):
+        return None
+    return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without one"
+
+
+def _ignored(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
+    """Return why workers ignore the field of a metric, if they often do."""
+    named = [event for event in events if event.name == metric.event]
+    reasons = [odd.why for event in named for odd in event.odd if odd.name == metric.field]
+    share = Share(len(reasons), len(named))
+    return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.matters else None
+
+
 def _problem(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return what keeps a metric from reading some of the events, or None."""
     read = {(each.event, each.field) for each in flag.metrics}
     named = [event for event in events if event.name == metric.event]
     if not named:
-        alike = most_alike(metric.event, {event.name for event in events} - {name for name, _ in read})
+        of_any_flag = {each.event for other in flag.topics.flags for each in other.metrics}
+        names = {event.name for event in events if event.flag or event.name not in of_any_flag}
+        alike = most_alike(metric.event, names - {name for name, _ in read})
         count = sum(event.name == alike for event in events)
         return f"no {metric.reads} is named {metric.event}, but {count:,} are named {alike}" if alike else None
     if (field := metric.field) is None:
@@ -135,7 +159,7 @@ def _delays(flag: FlagSample) -> Mapping[str, int]:
     for event in flag.exposures:
         exposed[event.unit].append((event.time, event.sent))
     delays = {}
-    for event in flag.outcomes:
+    for event in (*flag.outcomes, *flag.topics.without_flag["outcome"]):
         if number := bisect_right(exposed[event.unit], (event.time, math.inf)):
             time, sent = exposed[event.unit][number - 1]
             delays[event.place] = int(min(event.time - time, event.sent - sent))  # a wrong clock changes one of them

@@ -124,7 +124,7 @@ def check_refusals(sample: TopicsSample) -> Iterator[Result]:
                 details[_SHOWN:] = [Detail(f"and {len(details) - _SHOWN} more causes")]
             yield Finding(finding, seen.format(Share(sum(counts), total)), details)
     if total and not causes:
-        accepted = Share(sum(len(topic.events) for topic in sample.topics), total)
+        accepted = Share(sum(len(topic.accepted) for topic in sample.topics), total)
         yield Fine(f"{accepted} records are accepted by workers")
 
 
@@ -167,11 +167,11 @@ def check_fields(sample: TopicsSample) -> Iterator[Result]:
     read = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
     details, others = list[Detail](), list[str]()
     for topic in sample.topics:
-        counts = Counter(odd for event in topic.events for odd in event.odd)
+        counts = Counter(odd for event in topic.accepted for odd in event.odd)
         known = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
         absent = _absent(topic) if counts else set()
         for odd, count in counts.most_common():
-            part = Share(count, len(topic.events))
+            part = Share(count, len(topic.accepted))
             if odd.name == _FALLBACK:
                 yield NotChecked(f"whether calls fall back: {part} exposures lack {_FALLBACK}")
             elif part.matters and not (topic.kind == "outcome" and odd.name in read):  # else see `check_metrics`
@@ -179,7 +179,7 @@ def check_fields(sample: TopicsSample) -> Iterator[Result]:
                 meant = None if is_known else most_alike(odd.name, absent)
                 if meant or is_known:
                     why = f"; did you mean {meant}?" if meant else ""
-                    example = next(event.place for event in topic.events if odd in event.odd)
+                    example = next(event.place for event in topic.accepted if odd in event.odd)
                     seen = f"{topic.name}: {odd.name} is {odd.why} in {part} events{why}"
                     details.append(Detail(seen, example))
                 else:
@@ -193,10 +193,11 @@ def check_fields(sample: TopicsSample) -> Iterator[Result]:
 
 def _absent(topic: SampledTopic) -> set[str]:
     """Return the optional fields that no event of the topic has."""
+    batches = topic.columns + topic.unit_columns
     absent = {
         str(field.alias)
         for name, field in MODELS[topic.kind].model_fields.items()
-        if all(name in batch.schema.names for batch in topic.columns)
-        if not any(value is not None and value != [] for batch in topic.columns for value in batch[name].to_pylist())
+        if all(name in batch.schema.names for batch in batches)
+        if not any(value is not None and value != [] for batch in batches for value in batch[name].to_pylist())
     }
-    return absent if any(event.time != event.sent for event in topic.events) else absent | {"timestamp"}
+    return absent if any(event.time != event.sent for event in topic.accepted) else absent | {"timestamp"}

@@ -8,9 +8,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.flag_files import GuardrailRule, MetricRule
 from contracts.flags import DIMENSIONS, Contract
 from contracts.lookalikes import most_alike
-from operations.doctor.findings import Detail, Finding, Fine, Result, Share
+from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
 from signals.detector import LEAST_UNITS
@@ -107,7 +108,25 @@ def check_rules(flag: FlagSample) -> Iterator[Result]:
     """Check whether each rollback rule can fire, and whether it already fires for control."""
     detectors, units = detectors_of(flag.contract), len(flag.first)
     details = [Detail(each) for detector in detectors for each in detector.misfits(flag.rows, units)]
+    unseen = [*_unseen_by_rules(flag)]
+    yield from unseen
     if details:
         yield Finding("unfit_rules", "rollback rules do not fit its traffic.", details)
-    elif detectors and units >= LEAST_UNITS:
+    elif detectors and units >= LEAST_UNITS and not unseen:
         yield Fine("its rollback rules fit its traffic")
+
+
+def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
+    """Yield the rules whose events all come without a flag; window rules read only events that name theirs."""
+    unseen = {
+        event.name for events in flag.topics.without_flag.values() for event in events if event.unit in flag.first
+    }
+    unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
+    for name, rule in flag.contract.rollback_rules.items():
+        watched: set[str] = set()
+        if isinstance(rule, GuardrailRule):
+            watched = set(rule.guardrails)
+        elif isinstance(rule, MetricRule):
+            watched = {flag.contract.metric(rule.metric).event}
+        for event in sorted(watched & unseen):
+            yield NotChecked(f"{name}, which does not see {event} as long as that lacks flagKey and variation")

@@ -4,15 +4,13 @@ import math
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from pydantic_core import from_json
 
 from contracts.columns import EVENT, KINDS, Kind
 from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, Refusal
@@ -22,9 +20,11 @@ from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
 from contracts.wire_forms import OddField
 from pipeline.decode.decoder import Decoder
-from pipeline.decode.envelopes import Broken, open_envelope
+from pipeline.decode.judge import fields_in, names_in
+from pipeline.join.preview import preview
 from pipeline.read.topic_reader import OffsetSpan, TopicReader
 from pipeline.settings import Settings
+from sinks.query.duplicates import find_duplicates
 
 MOST_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
@@ -35,7 +35,7 @@ _BEGINNING: Final = 20
 
 _COPIED: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
 _UNREAD: Final = ["value", "key", "headers"]  # columns that would take most of the memory
-_CELLS: Final = ("flag_key", "unit_id", "variation", "fallback_used", "failed", "event_id", "values")
+_CELLS: Final = ("flag_key", "unit_id", "variation", "fallback_used", "failed", "event_id", "checksum", "values")
 
 
 class SampledEvent(NamedTuple):
@@ -54,7 +54,11 @@ class SampledEvent(NamedTuple):
     fallback: bool | None  # exposures only, as is the next
     failed: bool | None
     event_id: str | None
+    checksum: int
     values: Mapping[str, float]
+    is_duplicate: bool = False  # these three as in `pipeline.join.preview`
+    is_mismatched: bool = False
+    crosses: bool = False
 
 
 class SampledRefusal(NamedTuple):
@@ -86,6 +90,8 @@ class SampledTopic:
     """Events that name their unit alone; their flag and variation are empty."""
     columns: list[pa.RecordBatch] = field(default_factory=list)
     """The other events as the join reads them, see `contracts.columns`."""
+    unit_columns: list[pa.RecordBatch] = field(default_factory=list)
+    """The same for `unit_events`."""
     begins: float = -math.inf
     """Records sent since this time (µs) are in the sample; unbounded if the topic was read from its first record.
 
@@ -96,6 +102,11 @@ class SampledTopic:
     def complete(self) -> bool:
         """Whether the topic was read to its end."""
         return not self.stopped and self.error is None
+
+    @property
+    def accepted(self) -> list[SampledEvent]:
+        """The events with a flag and without."""
+        return self.events + self.unit_events
 
     @property
     def records(self) -> int:
@@ -118,10 +129,17 @@ class TopicsSample:
         return self.exposures, self.outcomes, self.guardrails
 
     @cached_property
+    def without_flag(self) -> Mapping[str, Sequence[SampledEvent]]:
+        """The events that name no flag by kind, in order of time and without duplicates."""
+        return {topic.kind: _by_flag(topic.unit_events)[""] for topic in self.topics}
+
+    @cached_property
     def flags(self) -> "Sequence[FlagSample]":
-        """The same events by flag."""
+        """The same events by flag, without duplicates."""
         batches = [batch for topic in self.topics for batch in topic.columns]
         rows = pa.Table.from_batches(batches, None if batches else EVENT).unify_dictionaries()
+        counts = [not event.is_duplicate for topic in self.topics for event in topic.events]
+        rows = rows.filter(pa.array(counts, pa.bool_()))
         exposures, outcomes, guardrails = (_by_flag(topic.events) for topic in self.topics)
         return [
             FlagSample(
@@ -158,6 +176,21 @@ class FlagSample:
         """The metrics of the flag file without ratios."""
         return [metric for metric in self.contract.all_metrics if isinstance(metric, Metric)]
 
+    def ids_of(self, metric: Metric) -> set[str]:
+        """Return the IDs that events of a metric must have: of exposed units, or of their customers, for example."""
+        if metric.unit is None:
+            return set(self.first)
+        exposures = self.rows.filter(pc.equal(self.rows["kind"], "exposure"))
+        return set(pc.map_lookup(exposures["attributes"], metric.unit, "first").drop_null().to_pylist())
+
+    def with_flag(self, metric: Metric) -> Sequence[SampledEvent]:
+        """Return the flag's events of the kind that a metric reads."""
+        return self.outcomes if metric.reads == "outcome" else self.guardrails
+
+    def without_flag(self, metric: Metric) -> Sequence[SampledEvent]:
+        """Return the events of that kind that name no flag."""
+        return self.topics.without_flag[metric.reads]
+
     @property
     def allocation(self) -> Mapping[str, float]:
         """The planned share of each variation that gets units; empty if the flag file has none."""
@@ -168,7 +201,8 @@ class FlagSample:
 def _by_flag(events: Iterable[SampledEvent]) -> defaultdict[str, list[SampledEvent]]:
     flags = defaultdict[str, list[SampledEvent]](list)
     for event in sorted(events, key=attrgetter("time")):
-        flags[event.flag].append(event)
+        if not event.is_duplicate:
+            flags[event.flag].append(event)
     return flags
 
 
@@ -200,8 +234,29 @@ def take_sample(reader: TopicReader, settings: Settings, book: ContractBook, ext
             topic.error = str(error)
         if extent.since is not None and topic.begins > -math.inf:
             topic.begins = extent.since
+    _join(topics, book)
     exposures, outcomes, guardrails = topics
     return TopicsSample(exposures, outcomes, guardrails, book, now)
+
+
+def _join(topics: Sequence[SampledTopic], book: ContractBook) -> None:
+    """Record in each event what the pipeline makes of it."""
+    if any(topic.events for topic in topics):
+        rows = pa.Table.from_batches([batch for topic in topics for batch in topic.columns])
+        # The sample does not keep the bytes of records; the join only compares them.
+        joined = preview(rows.append_column("value", rows["checksum"].cast(pa.string()).cast(pa.binary())), book)
+        results = zip(joined.is_duplicate.tolist(), joined.is_mismatched.tolist(), joined.crosses.tolist(), strict=True)
+        for topic in topics:
+            topic.events = [
+                event._replace(is_duplicate=is_duplicate, is_mismatched=is_mismatched, crosses=crosses)
+                for event, (is_duplicate, is_mismatched, crosses) in zip(topic.events, results, strict=False)
+            ]
+
+    for topic in topics:
+        if topic.unit_events:
+            duplicates = find_duplicates(pa.Table.from_batches(topic.unit_columns).unify_dictionaries())
+            pairs = zip(topic.unit_events, duplicates, strict=True)
+            topic.unit_events = [event._replace(is_duplicate=is_duplicate) for event, is_duplicate in pairs]
 
 
 def _spans(reader: TopicReader, topic: SampledTopic, extent: Extent) -> Mapping[tuple[str, int], OffsetSpan]:
@@ -238,6 +293,7 @@ def _read(  # noqa: PLR0913, PLR0917 - from where, what and until when
         topic.unit_events += _events(topic, partition, own, decoded.odd, decoded.unit_events)
         topic.refused += [_refused(topic, partition, refusal, decoder.book) for refusal in decoded.refused]
         topic.columns.append(decoded.events.drop_columns(_UNREAD))
+        topic.unit_columns.append(decoded.unit_events.drop_columns(_UNREAD))
         if time.monotonic() > deadline or topic.records >= MOST_RECORDS:
             topic.stopped = True
             break
@@ -258,16 +314,12 @@ def _events(
     for offset, *cells, values in zip(*(column.to_pylist() for column in columns), strict=True):
         place, record = f"{topic.name}/{partition}/{offset}", records[offset]
         about = place, partition, record.key, record.timestamp * 1_000, odd.get(offset, ())
-        yield SampledEvent._make((*about, *cells, dict(values or ())))
+        yield SampledEvent(*(*about, *cells, dict(values or ())))
 
 
 def _refused(topic: SampledTopic, partition: int, refusal: Refusal, book: ContractBook) -> SampledRefusal:
-    record, body = refusal.record, None
-    with suppress(Broken, ValueError):
-        value = record.value or b""
-        envelope = open_envelope(topic.kind, value, record.headers, book)
-        body = from_json(value if envelope is None else envelope.text)
-    fields: Mapping[str, Any] = body if isinstance(body, dict) else {}
+    record = refusal.record
+    fields = fields_in(record, book)
     texts = {name: text for name, text in fields.items() if isinstance(text, str)}
     experiment = book.experiments.get(texts.get("experimentKey", ""))
     return SampledRefusal(
@@ -276,7 +328,7 @@ def _refused(topic: SampledTopic, partition: int, refusal: Refusal, book: Contra
         problem=refusal.message,
         sent=record.timestamp,
         flag=texts.get("flagKey", experiment.flag_key if experiment else ""),
-        unit=texts.get("unitId"),
+        unit=names_in(record, book).unit,
         variation=texts.get("variation"),
         route=texts.get("modelRoute"),
         timestamp=fields.get("timestamp"),

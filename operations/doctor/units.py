@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from contracts.flags import Metric
 from contracts.text import shortened
 from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
@@ -34,62 +35,55 @@ def check_event_ids(sample: TopicsSample) -> Iterator[Result]:
     """Check that the events of a unit differ in their IDs."""
     details = []
     for topic in sample.topics:
-        events = [event for event in topic.events if event.event_id is not None]
-        first: dict[tuple[object, ...], SampledEvent] = {}
-        originals = (first.setdefault((event.event_id, event.flag, event.unit), event) for event in events)
-        reused = sum(
-            (event.name, event.time) != (original.name, original.time)
-            for event, original in zip(events, originals, strict=True)
-        )
+        events = [event for event in topic.accepted if event.event_id is not None]
+        counted = {content for event in events if not event.is_duplicate for content in _contents(event)}
+        reused = sum(event.is_duplicate and counted.isdisjoint(_contents(event)) for event in events)
         if (part := Share(reused, len(events))).matters:
             details.append(Detail(f"{topic.name}: {part} events have the ID of an earlier one"))
     if details:
         yield Finding("reused_event_id", "Different events of a unit have the same eventId.", details)
 
 
+def _contents(event: SampledEvent) -> tuple[object, object]:
+    """Return what a mere repetition has in common with its original: its bytes, or else what it says."""
+    return (event.unit, event.checksum), (event.flag, event.unit, event.name, event.time, *sorted(event.values.items()))
+
+
 def check_unit_events(sample: TopicsSample) -> Iterator[Result]:
-    """Check the events of systems that do not know the flag: they name their unit alone.
+    """Name the events without a flag that no metric reads."""
+    read = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.metrics}
+    sent = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
+    if unread := sorted(name for _, name in sent - read):
+        yield Fine(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
 
-    Some units must have an exposure, and a metric must read the events. Most units may never be exposed.
+
+def check_sources(flag: FlagSample) -> Iterator[Result]:
+    """Check for each metric that some of its events without a flag have the ID of an exposed unit.
+
+    Most of their units may never be exposed.
     """
-    units = {event.unit for topic in sample.topics for event in topic.unit_events}
-    if not units:
-        return
-    metrics = [metric for flag in sample.flags for metric in flag.metrics]
-    # Exposures name units in attributes, too, for metrics that count by those.
-    attributes = {metric.unit for contract in sample.book for metric in contract.all_metrics} - {None}
-    exposed = {event.unit for event in sample.exposures.events} | {
-        text
-        for batch in (sample.exposures.columns if attributes else ())
-        for named in batch["attributes"].to_pylist()
-        for name, text in named or ()
-        if name in attributes
-    }
-    names = {(kind, event) for kind, event, _ in read_by_unit(sample)}
-    read = ", ".join(sorted({metric.event for metric in metrics if (metric.reads, metric.event) in names}))
-    seen = f"{len(units):,} units have events that name no flag"
-    if not read:
-        yield Fine(f"{seen}; no metric reads them: {', '.join(sorted(event for _, event in names))}")
-    elif known := units & exposed:
-        yield Fine(f"{seen}, {len(known):,} of them were exposed; metrics read {read}")
-    elif renamed := written_otherwise(units, exposed):
-        unit, other = next(iter(renamed.items()))
-        details = [Detail(f"such as {unit}; exposures have {other}")]
-        yield Finding("unknown_units", f"{seen}, and none of them was exposed.", details)
-    elif exposed and len(units) >= LEAST_RECORDS and sample.exposures.complete and sample.exposures.begins < 0:
-        yield Finding("unknown_units", f"{seen}, and none of them was exposed.")
-    else:
-        yield NotChecked(f"whether units of {read} were exposed, perhaps before this sample")
+    sources = {(metric.reads, metric.event, metric.unit): metric for metric in flag.metrics if metric.table is None}
+    for metric in sources.values() if flag.exposures else ():
+        if units := {event.unit for event in flag.without_flag(metric) if event.name == metric.event}:
+            yield _check_source(flag, metric, units)
 
 
-def read_by_unit(sample: TopicsSample) -> set[tuple[str, str, str | None]]:
-    """Return what metrics can read there: kind, name of the event or guardrail, and field; None for the event alone."""
-    return {
-        (topic.kind, event.name, field)
-        for topic in sample.topics
-        for event in topic.unit_events
-        for field in (None, *event.values)
-    }
+def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> Result:
+    exposed = flag.ids_of(metric)
+    seen = f"{len(units):,} units have {metric.event} without a flag"
+    if known := units & exposed:
+        return Fine(f"{seen}, {len(known):,} of them were exposed")
+
+    unmatched = f"{seen}, and none of them is the {metric.unit or 'unitId'} of an exposure."
+    if any(units & other.ids_of(metric) for other in flag.topics.flags):
+        return NotChecked(f"whether {metric.event} joins, as all of its units were exposed to other flags")
+    if renamed := written_otherwise(units, exposed):
+        unit, other_form = min(renamed.items())
+        return Finding("unknown_units", unmatched, [Detail(f"such as {unit}; exposures have {other_form}")])
+    exposures = flag.topics.exposures
+    if len(units) >= LEAST_RECORDS and exposures.complete and exposures.begins < 0:
+        return Finding("unknown_units", unmatched, [Detail(f"such as {shortened(min(units), _LONGEST)}")])
+    return NotChecked(f"whether units of {metric.event} were exposed, perhaps before this sample")
 
 
 def written_otherwise(units: Collection[str], known: Collection[str]) -> dict[str, str]:

@@ -130,19 +130,9 @@ def _check_failures(flag: FlagSample) -> Result:
 
 def _check_switches(flag: FlagSample) -> Result:
     """Check that units keep their variation."""
-    last: dict[str, SampledEvent] = {}
-    met = defaultdict[str, set[str]](set)
-    crossed: dict[str, str] = {}  # an example by unit
-    for event in flag.exposures:
-        before = last.get(event.unit, event)
-        if event.variation != before.variation and event.time - before.time < flag.contract.window_us:
-            crossed.setdefault(event.unit, event.place)
-        last[event.unit] = event
-        met[event.unit].add(event.variation)
-    renamed = {
-        each.unit: each.place for each in flag.outcomes if each.variation not in met.get(each.unit, {each.variation})
-    }
-    switched = Share(len(crossed | renamed), len(met))
+    crossed = {event.unit: event.place for event in flag.exposures if event.crosses}  # an example by unit
+    renamed = {event.unit: event.place for event in flag.outcomes if event.is_mismatched}
+    switched = Share(len(crossed | renamed), len(flag.first))
     if not switched.matters:
         return Fine(f"{switched.rest} units keep their variation")
     seen = {"were exposed to two variations": crossed, "have an outcome that names another variation": renamed}
@@ -189,8 +179,9 @@ def by_variation(flag: FlagSample, events: Iterable[SampledEvent], counted: Coll
     """Return, by variation, how many of the events' units are among the counted ones."""
     units = defaultdict[str, set[str]](set)
     for event in events:
-        if not flag.allocation or event.variation in flag.allocation:
-            units[event.variation].add(event.unit)
+        variation = event.variation or flag.first.get(event.unit, event).variation  # events without a flag have none
+        if variation and (not flag.allocation or variation in flag.allocation):
+            units[variation].add(event.unit)
     return {name: Share(len(theirs.intersection(counted)), len(theirs)) for name, theirs in sorted(units.items())}
 
 

@@ -21,7 +21,7 @@ from contracts.flags import Contract, ContractBook, serving
 from contracts.limits import UNIT_ID_LENGTH
 from contracts.records import CutValue, Headers, Record
 from contracts.times import EARLIEST, LATEST, epoch_time, parse_time, record_time
-from contracts.wire_forms import OddField, read_event
+from contracts.wire_forms import OddField, read_event, standardized
 from pipeline.decode.envelopes import NO_FLAGS, Broken, Opened, broken, open_envelope
 
 APPENDED: Final = 1
@@ -153,15 +153,7 @@ def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
 
     The key of a record is its unit, also where the value cannot be read.
     """
-    value = record.value
-    body: Mapping[str, Any] = {}
-    if value is not None and len(value) <= _PARSED_BYTES:
-        body = _object_in(value)
-        for kind in KINDS if body.keys().isdisjoint(_NAMES) else ():  # an envelope of any topic
-            with suppress(Broken):
-                envelope = open_envelope(kind, value, record.headers, book)
-                body = {} if envelope is None else _object_in(envelope.text)
-                break
+    body = fields_in(record, book)
     flag, variation, unit = body.get("flagKey"), body.get("variation"), body.get("unitId")
     unit = unit if isinstance(unit, str) else (record.key or b"").decode(errors="replace")
     return RecordNames(
@@ -170,6 +162,21 @@ def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
         unit=unit[:UNIT_ID_LENGTH] or None,
         event_time=_stated_time(body.get("timestamp")),
     )
+
+
+def fields_in(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str, Any]:
+    """Return the fields of a record that may be invalid, spelt and typed as workers read them. Raises nothing."""
+    value = record.value
+    if value is None or len(value) > _PARSED_BYTES:
+        return {}
+    body = _object_in(value)
+    for kind in KINDS if body.keys().isdisjoint(_NAMES) else ():  # an envelope of any topic
+        with suppress(Broken):
+            if envelope := open_envelope(kind, value, record.headers, book):
+                body = _object_in(envelope.text)
+            break
+    fields, _ = standardized("exposure", body)  # it has all fields that say whose a record is
+    return fields
 
 
 def _stated_time(timestamp: object) -> int | None:

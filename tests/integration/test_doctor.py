@@ -9,8 +9,8 @@ from typing import Final
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from cli.doctor import diagnose
 from operations.demo.traffic import Message, encode
+from operations.doctor.diagnosis import diagnose
 from operations.doctor.findings import Diagnosis
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
 from tests.integration.deployment import Deployment, pair

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli.doctor import diagnose, report_on
 from contracts.errors import ContractError, SettingsError
 from contracts.records import Record
 from contracts.text import safe
+from operations.doctor.diagnosis import diagnose, report_on
 from operations.doctor.findings import EXPLANATIONS, Diagnosis, Finding, Share
 from pipeline.settings import Settings
 from tests.memory_reader import MemoryReader

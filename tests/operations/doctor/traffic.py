@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cli.doctor import report_on
 from contracts.columns import KINDS, Kind
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.placement import murmur2_partition
 from contracts.records import Record
 from operations.demo.traffic import Bodies, encode
+from operations.doctor.diagnosis import report_on
 from operations.doctor.findings import Diagnosis
 from operations.doctor.sample import Extent, take_sample
 from pipeline.settings import Settings

@@ -236,7 +236,8 @@ def names(value: bytes | None, headers: Headers = (), key: bytes | None = None) 
 
 
 def test_names_are_read_from_an_invalid_event() -> None:
-    assert names(b'{"flagKey": "route", "unitId": 7, "variation": "b"}') == RecordNames("route", "b")
+    assert names(b'{"flagKey": "route", "unitId": 7, "variation": "b"}') == RecordNames("route", "b", "7")
+    assert names(b'{"flag_key": "route", "unit_id": "u"}') == RecordNames("route", None, "u")
     assert names(b'{"experimentKey": "route_test", "variation": 7}') == RecordNames("route_test", None)
 
 
@@ -252,7 +253,7 @@ def test_other_values_have_no_names(value: bytes | None, headers: Headers) -> No
     assert names(value, headers) == RecordNames()
 
 
-@pytest.mark.parametrize("value", [None, b"{", b'{"flagKey": 1}'])
+@pytest.mark.parametrize("value", [None, b"{", b'{"flagKey": [1]}'])
 def test_the_key_is_the_unit_where_the_value_names_none(value: bytes | None) -> None:
     assert names(value, key=b"u1") == RecordNames(unit="u1")
     assert names(b'{"unitId": "u2"}', key=b"u1") == RecordNames(unit="u2")

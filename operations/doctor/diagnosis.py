@@ -1,0 +1,84 @@
+"""Reads a sample of the topics in the settings and runs every check on it."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from contracts.errors import ContractError, SettingsError
+from operations.dead_letters.reading import parse_moment
+from operations.doctor.clocks import check_clocks
+from operations.doctor.findings import Detail, Diagnosis, Finding, Fine, Result
+from operations.doctor.metrics import check_metrics
+from operations.doctor.records import check_fields, check_keys, check_partitioners, check_refusals, check_topics
+from operations.doctor.rules import check_exposures, check_rules
+from operations.doctor.sample import Extent, FlagSample, TopicsSample, take_sample
+from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
+from operations.doctor.variations import check_variations
+from operations.memory import without_collector
+from pipeline.clock import Clock
+from pipeline.flags_in_use import known_flags
+from pipeline.read.topic_reader import KafkaReader
+from pipeline.read.topics import offsets_since
+from pipeline.settings import Settings
+from sinks.storage import open_storage
+
+DEFAULT_RECORDS: Final = 2_000
+"""Read of each partition: 72,000 from three topics with 12 partitions, which takes seconds."""
+
+_CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[Result]]]] = (
+    check_topics,
+    check_partitioners,
+    check_keys,
+    check_clocks,
+    check_refusals,
+    check_fields,
+    check_event_ids,
+    check_unit_events,
+)
+_CHECKS_OF_FLAGS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
+    check_shared_ids,
+    check_sources,
+    check_variations,
+    check_exposures,
+    check_metrics,
+    check_rules,
+)
+
+
+def diagnose(settings: Settings, records: int | None, since: str | None, seconds: float) -> Diagnosis:
+    """Read the newest `records` of each partition, or all since a time, and check them.
+
+    Raises SettingsError for options that do not go together, ContractError if no flag file is valid, KafkaUnavailable
+    if no broker answers.
+    """
+    now = Clock().now()
+    if records is not None and since is not None:
+        raise SettingsError("--records and --since both say how much to read; give one of them")
+    start = parse_moment(since, now)
+    files = known_flags(settings.flags, open_storage(settings.lake))
+    if not files.contracts:
+        raise files.wrong[0]
+    reader = KafkaReader(settings)
+    with without_collector():
+        starts = {} if start is None else offsets_since(settings, settings.topics, start)
+        extent = Extent(records or DEFAULT_RECORDS, start, starts, seconds)
+        return report_on(take_sample(reader, settings, files.contracts, extent, now), files.wrong)
+
+
+def report_on(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> Diagnosis:
+    """Run every check; `wrong_files` is what is wrong with flag files."""
+    results: list[Result] = []
+    if wrong_files:
+        details = [Detail(str(error)) for error in wrong_files]
+        results.append(Finding("invalid_flag_files", f"{len(details)} flag files are not used.", details))
+    for check in _CHECKS:
+        results += check(sample)
+    for check_flag in _CHECKS_OF_FLAGS:
+        for flag in sample.flags:
+            found, key = [*check_flag(flag)], flag.contract.flag_key
+            results += [
+                replace(result, seen=f"{key}: {result.seen}") for result in found if not isinstance(result, Fine)
+            ]
+            if fine := "; ".join(result.seen for result in found if isinstance(result, Fine)):
+                results.append(Fine(f"{key}: {fine}"))
+    return Diagnosis(sample, results)

@@ -1,0 +1,49 @@
+"""Applies the join's rules to some events in memory, for commands that explain what workers do with them."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.flags import Contract
+from pipeline.join.fates import FATES, decide, read_events
+from pipeline.join.open_events import CloseInput, all_row_ids
+from sinks.committing.manifest import Horizon
+from sinks.formats.arrays import Booleans
+from sinks.formats.segments import RESIDUE, in_memory
+
+_PIECE_BYTES: Final = 32 * 2**20
+
+
+@dataclass(frozen=True, slots=True)
+class Preview:
+    """What the join makes of each event."""
+
+    is_duplicate: Booleans
+    is_mismatched: Booleans
+    """Whether it falls into the window of another variation."""
+    crosses: Booleans
+    """Whether its window overlaps one of another variation."""
+
+
+def preview(events: pa.Table, contracts: Iterable[Contract]) -> Preview:
+    """Join at least one row of `EVENT`, as if there were no other events and none were late."""
+    versions = {contract.version: contract for contract in contracts}
+    given = CloseInput(
+        partition=0,
+        checkpoint=0,
+        closed_through=None,
+        watermark=0,
+        allowed_lateness=0,
+        horizons={contract.flag_key: Horizon(longest_window=contract.window_us) for contract in versions.values()},
+        contracts=versions,
+        old=(),
+        new=[in_memory(events.unify_dictionaries().combine_chunks())],
+        residue=(),
+        everything=True,
+    )
+    fates = decide(given, *read_events(given, all_row_ids(given.sources), RESIDUE.empty_table(), _PIECE_BYTES))
+    crosses = np.append(fates.windows.crossing(), [False])  # the window of an event without one is -1
+    return Preview(fates.fate == FATES.index("duplicate"), fates.is_mismatched, crosses[fates.window])
