@@ -42,8 +42,9 @@ INTERVAL: Final = STEP
 _LONGEST_INTERVAL: Final = MINUTE
 """Window rules are evaluated at least this often, whatever they cost."""
 
-_PAUSE_FACTOR: Final = 25
-"""Each kind of rule pauses for this many times the CPU time that it took, which limits it to 4% of a core."""
+_WINDOW_SHARE: Final = 0.015
+_SEGMENT_SHARE: Final = 0.03
+"""The share of a core that each kind of rule aims at, by pausing after each turn."""
 
 _ACK_TIMEOUT_S: Final = 10.0
 """How long to wait for brokers to accept signals."""
@@ -196,7 +197,7 @@ class Signaller:
         if self._clock.now() - self._recorded_at >= MINUTE or not self._contracts:
             self._tried(self._record_progress)
 
-        pause = _pause_since(spent) if self._has_judged else 0
+        pause = _pause_since(spent, _WINDOW_SHARE) if self._has_judged else 0
         self._window_rules.due_at = began + min(max(INTERVAL, pause), _LONGEST_INTERVAL)
         self._has_judged = True
 
@@ -208,7 +209,7 @@ class Signaller:
         if self._waiting and (contract := self._waiting.popleft()) in self._contracts:
             self._tried(lambda: self._note(self._segments.evaluate(contract, self._evaluator.read_through or 0)))
         least_pause = 0 if self._waiting else INTERVAL
-        self._segment_rules.due_at = self._clock.mono() + max(_pause_since(spent), least_pause)
+        self._segment_rules.due_at = self._clock.mono() + max(_pause_since(spent, _SEGMENT_SHARE), least_pause)
 
     def _queue_segments(self) -> None:
         until = self._evaluator.read_through
@@ -270,6 +271,6 @@ class Signaller:
             log.error("rollback signals are sent again later: %s: %s; run: evidence topics check", topic, problem)
 
 
-def _pause_since(thread_time_ns: int) -> int:
-    """Return the pause in µs that makes up for this thread's CPU time since then."""
-    return _PAUSE_FACTOR * (time.thread_time_ns() - thread_time_ns) // 1_000
+def _pause_since(thread_time_ns: int, share: float) -> int:
+    """Return the pause in µs that brings this thread's CPU time since then down to a share of a core."""
+    return round((time.thread_time_ns() - thread_time_ns) / 1_000 / share)

@@ -349,6 +349,7 @@ def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> Non
 
 def test_every_finding_is_planted_here() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
+    elsewhere.add("unmatched_model_names")  # in the next test
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
 
