@@ -161,7 +161,7 @@ class _Instruments:
 
     def watch_stages(self) -> None:
         """Measure the CPU time of the stages, and write a reading for each checkpoint."""
-        from pipeline.write.checkpoint import Checkpointer  # noqa: PLC0415 - after `start_faster`, as in a worker
+        from pipeline.write.checkpoint import Checkpointer  # noqa: PLC0415 - only a worker needs it
 
         for stage, (where, name) in STAGES.items():
             owner = resolve_name(where)

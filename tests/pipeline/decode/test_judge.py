@@ -238,7 +238,7 @@ def names(value: bytes | None, headers: Headers = (), key: bytes | None = None) 
 def test_names_are_read_from_an_invalid_event() -> None:
     assert names(b'{"flagKey": "route", "unitId": 7, "variation": "b"}') == RecordNames("route", "b", "7")
     assert names(b'{"flag_key": "route", "unit_id": "u"}') == RecordNames("route", None, "u")
-    assert names(b'{"experimentKey": "route_test", "variation": 7}') == RecordNames("route_test", None)
+    assert names(b'{"experimentKey": "route_test", "variation": 7}') == RecordNames("route_test", "7")
 
 
 @pytest.mark.parametrize("form", FORMS)
