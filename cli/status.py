@@ -36,9 +36,9 @@ def status(
     seconds: Annotated[float, typer.Option(min=0.5, help="Seconds between refreshes.")] = 2.0,
     as_json: JsonOption = False,
 ) -> None:
-    """Show whether all is well, from the lake and the topics.
+    """Show consumer lag, refused records, open signals, and how far rollback rules have been evaluated.
 
-    Exits 1 if something blocks the pipeline, or a release does harm.
+    Exits 1 if the pipeline is blocked or a severe signal is open.
     """
     if watch and (as_json or not sys.stdout.isatty()):
         raise SettingsError("--watch needs a terminal; leave it out to see the status once")

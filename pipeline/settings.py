@@ -100,7 +100,7 @@ class Settings(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True, validate_default=True)
 
     bootstrap_servers: Annotated[str, AfterValidator(_brokers)] = _setting(
-        "localhost:9092", "Brokers to start from, as host:port,host:port"
+        "localhost:9092", "Bootstrap brokers, as host:port,host:port"
     )
     lake: Lake = _setting(
         "./lake",
@@ -109,9 +109,9 @@ class Settings(BaseModel):
     )
     flags: Path = _setting("./flags", "Directory of flag files (*.yaml, *.yml)")
     group: str = _setting("evidence", "Consumer group of the workers", min_length=1, max_length=249)
-    exposures_topic: TopicName = _setting("exposures", "Topic of what really ran")
-    outcomes_topic: TopicName = _setting("outcomes", "Topic of what came of it")
-    guardrails_topic: TopicName = _setting("guardrails", "Topic of what went wrong")
+    exposures_topic: TopicName = _setting("exposures", "Topic of exposures")
+    outcomes_topic: TopicName = _setting("outcomes", "Topic of outcomes")
+    guardrails_topic: TopicName = _setting("guardrails", "Topic of guardrail events")
     signals_topic: TopicName = _setting(SIGNALS_TOPIC, "Topic that rollback signals are published to")
 
     session_timeout: Session = _setting("15s", "How long a worker without heartbeats keeps its partitions")

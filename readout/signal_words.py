@@ -33,7 +33,7 @@ def amount(value: float | None, measure: str) -> str:
         return "–"
     if measure in {"share", "points"}:
         digits = f"{value * 100:.0f}" if value >= _TENTH else f"{value * 100:.2g}"
-        return f"{digits} {'%' if measure == 'share' else 'points'}"
+        return f"{digits}{'%' if measure == 'share' else ' points'}"
     if measure == "minutes":
         return f"{value:.3g} min" if value >= 1 or value == 0 else f"{value * 60:.0f} s"
     return f"{value:,.4g}"
@@ -81,7 +81,7 @@ def verdict(rule: Json) -> str:
         longer = f" Give it {hours}h or more." if hours else ""
         there = f"there were {most:,} at most"
         return f"It could not fire: it needs {needed:,} units of a variation{span}, and {there}.{longer}"
-    strictest = f"Strictest quiet bound: {quiet(rule)}." if rule["quiet"] else ""
+    strictest = f"Strictest quiet threshold: {quiet(rule)}." if rule["quiet"] else ""
     if not rule["fired"]:
         return strictest
     first, more = rule["fired"][0], len(rule["fired"]) - 1
@@ -95,7 +95,7 @@ def reached(rule: Json) -> str:
     if rule["measure"] == "events":
         return f"{value:g} by {variation}" if value else "none"
     whose = f"{variation} " if variation and value else ""
-    return f"{whose}{amount(value, rule['measure'])}, bound {amount(rule['limit'], rule['measure'])}"
+    return f"{whose}{amount(value, rule['measure'])}, threshold {amount(rule['limit'], rule['measure'])}"
 
 
 def others(rule: Json, signal: Json) -> str:

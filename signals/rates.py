@@ -207,7 +207,7 @@ class MarkedExposures(RateDetector[_Rule]):
 
     def summary(self, signal: Signal) -> str:
         _, share, lately, allowed = _figures(signal)
-        return f"{share} {self.have}{lately}; the bound is {allowed}"
+        return f"{share} {self.have}{lately}; the threshold is {allowed}"
 
     def scale(self) -> Scale:
         rule = self.rule
@@ -295,7 +295,7 @@ class MetricBound(RateDetector[MetricRule]):
         units, share, lately, allowed = _figures(signal)
         name, numbers, bound = self.rule.metric, signal.evidence.numbers, f"{signal.evidence.bound:g}"
         if "mean" in numbers:
-            return f"{name} was {numbers['mean']:g} on average for {units}; the bound is {bound}"
+            return f"{name} was {numbers['mean']:g} on average for {units}; the threshold is {bound}"
         return f"{name} was {self.bound_field} {bound} for {share}{lately}; the limit is {allowed}"
 
     def scale(self) -> Scale:
@@ -337,7 +337,7 @@ def _figures(signal: Signal) -> tuple[str, str, str, str]:
     """Return the units of a signal, how many of them are affected, lately if that is more, and how many may be."""
     numbers, span = signal.evidence.numbers, length_of(signal.time - signal.evidence.since)
     units = f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation} in {span}"
-    share, allowed, newest = (f"{100 * numbers.get(name, 0):.3g} %" for name in ("share", "allowed", "lately"))
+    share, allowed, newest = (f"{100 * numbers.get(name, 0):.3g}%" for name in ("share", "allowed", "lately"))
     lately = ""
     if numbers["lately"] > numbers.get("share", 0):
         latest = length_of(numbers["lately_minutes"] * MINUTE).removesuffix(f" {span.split()[1]}")

@@ -89,10 +89,10 @@ def backtest(
     as_json: JsonOption = False,
     html: Annotated[Path | None, typer.Option(metavar="FILE", help="Write a page with a chart for each rule.")] = None,
 ) -> None:
-    """Show when the rollback rules of a flag would have fired, how close they came, and which bounds would be quiet.
+    """Show when a flag's rollback rules would have fired, and which thresholds would have stayed quiet.
 
-    The rules are those of the flag file in EVIDENCE_FLAGS, so change a bound there and look again. Without a file, they
-    are those that the lake knows.
+    Uses the flag file in EVIDENCE_FLAGS, so you can change a threshold and run it again. Without that file, it uses
+    the newest version in the lake.
     """
     settings = load()
     now = _now()

@@ -105,7 +105,7 @@ def backtested(backtest: Json) -> RenderableType:
 def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     table.add_column(max_width=_NAMES)
-    for name in ("would have fired", "reached", "strictest quiet bound"):
+    for name in ("would have fired", "reached", "strictest quiet threshold"):
         table.add_column(name)
     for rule in rules:
         table.add_row(

@@ -32,7 +32,7 @@ class Definition(NamedTuple):
 
 
 METRICS: Final[Mapping[str, Definition]] = {
-    "evidence_ready": Definition("gauge", (), "1 while every partition moves; /readyz says why it does not."),
+    "evidence_ready": Definition("gauge", (), "1 while all partitions make progress; see /readyz."),
     "evidence_assigned_partitions": Definition("gauge", (), "Partitions that this worker owns."),
     "evidence_topic_partitions": Definition("gauge", (), "Partitions of each topic, which all workers together own."),
     "evidence_outdated_flag_files": Definition(
@@ -50,7 +50,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "evidence_misplaced_total": Definition(
         "counter",
         ("partitioner",),
-        "Records in another partition than their unit, by the partitioner that the producer uses instead of murmur2.",
+        "Records in the wrong partition, by the partitioner that the producer uses instead of murmur2.",
     ),
     "evidence_odd_fields_total": Definition(
         "counter",
@@ -58,9 +58,9 @@ METRICS: Final[Mapping[str, Definition]] = {
         "Fields of accepted events that were ignored, or that are missing; `evidence doctor` says why.",
     ),
     "evidence_unacknowledged_seconds": Definition(
-        "gauge", (), "Age of the oldest dead letter or copy that no broker has accepted; no checkpoint passes it."
+        "gauge", (), "Age of the oldest dead letter or copy that no broker has accepted; checkpoints wait for it."
     ),
-    "evidence_lag_records": Definition("gauge", ("topic", "partition"), "Records that are not read yet."),
+    "evidence_lag_records": Definition("gauge", ("topic", "partition"), "Consumer lag in records."),
     "evidence_lag_seconds": Definition(
         "gauge", ("topic", "partition"), "Age of the newest record read; 0 if there are no newer ones."
     ),
@@ -83,10 +83,10 @@ METRICS: Final[Mapping[str, Definition]] = {
         "histogram", ("kind",), "Bytes that checkpoints wrote; if they are small, raise EVIDENCE_CHECKPOINT_INTERVAL."
     ),
     "evidence_storage_failures_total": Definition(
-        "counter", (), "Checkpoints that the lake's storage refused; the worker tries them again."
+        "counter", (), "Checkpoints that failed with a storage error; the worker retries them."
     ),
     "evidence_fenced_total": Definition(
-        "counter", (), "Checkpoints that another worker of the partition had overtaken; their records are read again."
+        "counter", (), "Checkpoints that were fenced by another worker; their records are read again."
     ),
     "evidence_open_events": Definition(
         "gauge", ("partition",), "Events whose window is not closed yet; they grow with traffic times window length."

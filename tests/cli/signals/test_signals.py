@@ -162,7 +162,7 @@ def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:
     [found] = [signal for each in replayed(lake)["rules"] for signal in each["fired"]]
     SignalStore(LocalStorage(lake)).add(Signal.model_validate(found))
     terminal = Terminal(tmp_path, {"EVIDENCE_LAKE": str(lake), "EVIDENCE_FLAGS": "examples"})
-    for chapter in ("When a signal comes", "Choose bounds"):
+    for chapter in ("When a signal comes", "Choose thresholds"):
         rehearse(terminal, exchanges(chapter, PAGE))
     assert "<h1>fallback_guardrail would have fired</h1>" in (tmp_path / "backtest.html").read_text()
     assert terminal.type("evidence signals zzz") == "evidence: there is no signal zzz; see: evidence signals\n"
