@@ -1,7 +1,9 @@
 """Fixtures for all tests: brokers, a clean environment, the profiles of hypothesis."""
 
+import atexit
 import os
 import shutil
+import sys
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -168,3 +170,11 @@ def browser():
         chromium = playwright.chromium.launch(executable_path=program)
         yield chromium
         chromium.close()
+
+
+@atexit.register
+def release_duckdb() -> None:
+    """Empty DuckDB's modules at exit. After pytest they outlive the interpreter, which nanobind reports as leaks."""
+    for name, module in [*sys.modules.items()]:
+        if name.partition(".")[0] in {"duckdb", "_duckdb"}:
+            vars(module).clear()
