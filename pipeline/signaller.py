@@ -27,10 +27,11 @@ from pipeline.write.producer import OutgoingRecord, deliver
 from signals.evaluator import Evaluator
 from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
 from signals.segment_evaluator import SegmentEvaluator
+from signals.segment_harm import HISTORY, SegmentHarm
 from signals.severe_issue import severe_issues
 from signals.signal import Scope, Signal
 from signals.store import SignalStore
-from signals.windows import STEP
+from signals.windows import STEP, Sightings
 from sinks.query.snapshot import active_flags
 from sinks.storage import Storage
 
@@ -41,6 +42,9 @@ INTERVAL: Final = STEP
 
 _LONGEST_INTERVAL: Final = MINUTE
 """Window rules are evaluated at least this often, whatever they cost."""
+
+_LONGEST_ROUND: Final = 90 * MINUTE
+"""The pauses between the segment rules of all flags add up to at most this, whatever they cost."""
 
 _WINDOW_SHARE: Final = 0.015
 _SEGMENT_SHARE: Final = 0.03
@@ -95,7 +99,7 @@ class Signaller:
         self._segments = SegmentEvaluator(
             storage,
             self._store,
-            units=lambda detector: detector.units(settings.lake),
+            units=self._read_units,
             active=partial(active_flags, storage),
         )
         self._waiting = deque[Contract]()
@@ -208,8 +212,13 @@ class Signaller:
             self._tried(self._queue_segments)
         if self._waiting and (contract := self._waiting.popleft()) in self._contracts:
             self._tried(lambda: self._note(self._segments.evaluate(contract, self._evaluator.read_through or 0)))
+        pause = min(_pause_since(spent, _SEGMENT_SHARE), _LONGEST_ROUND // max(len(self._contracts), 1))
         least_pause = 0 if self._waiting else INTERVAL
-        self._segment_rules.due_at = self._clock.mono() + max(_pause_since(spent, _SEGMENT_SHARE), least_pause)
+        self._segment_rules.due_at = self._clock.mono() + max(pause, least_pause)
+
+    def _read_units(self, detector: SegmentHarm) -> Sightings:
+        since = (self._evaluator.read_through or 0) - HISTORY - detector.metric.window_us
+        return detector.units(self._settings.lake, None, max(since, 0))
 
     def _queue_segments(self) -> None:
         until = self._evaluator.read_through

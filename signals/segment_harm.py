@@ -33,6 +33,9 @@ from sinks.views import reading
 LOOK: Final = HOUR
 """µs between two looks. Each has all units that came before it."""
 
+HISTORY: Final = 30 * DAY
+"""Workers compare the units whose metric window ended this recently, so that a rule's cost does not grow forever."""
+
 _ALPHA: Final = 0.01
 """The chance that a rule fires by mistake, over all looks, segments and variations, if nothing differs."""
 
@@ -82,15 +85,15 @@ class SegmentHarm(Detector[SegmentRule]):
         """Return nothing: events do not show to which segment their unit belongs. `units` does."""
         return together([])
 
-    def units(self, lake: str, version: str | None = None) -> Sightings:
+    def units(self, lake: str, version: str | None = None, since: int = 0) -> Sightings:
         """Return the units of all segments that have a value of the metric so far, by time.
 
         The variation, in which a unit was first, stands for the segment, too: it is the place of the segment in the
         rule times the number of variations, plus the variation. `version` is that of the contract in the lake whose
-        epoch counts. Raises what `reading` raises.
+        epoch counts; days before `since` (µs) are not read. Raises what `reading` raises.
         """
         read = partial(self._read_units, version or self.contract.version)
-        with reading(lake, read, flag=self.contract.flag_key, flag_views=False) as found:
+        with reading(lake, read, flag=self.contract.flag_key, flag_views=False, since=since) as found:
             return together([]) if found is None else self._as_series(found)
 
     def _read_units(self, version: str, connection: duckdb.DuckDBPyConnection) -> pa.Table | None:

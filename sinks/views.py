@@ -67,13 +67,14 @@ _VIEWS: Final = Template((Path(__file__).parent / "query" / "views.sql").read_te
 )
 
 
-def connect(
+def connect(  # noqa: PLR0913 - each narrows what is read
     lake: str | Path,
     checkpoints: Mapping[int, int] | None = None,
     *,
     flag: str | None = None,
     flag_views: bool = True,
     longest_window: int = 0,
+    since: int = 0,
 ) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
 
@@ -82,7 +83,7 @@ def connect(
     With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
     have the records without a flag, from a day before its first metric window to a day after its last; give
     `longest_window` (µs) for a longer window than the lake's contracts have. There is no `account` then, see
-    `unaccounted`. `UnknownFlag` if the lake does not know the flag.
+    `unaccounted`. `UnknownFlag` if the lake does not know the flag. `since` (µs) leaves out its earlier days.
 
     Without `flag_views` there are no `metrics_…` and `units_…`, which take most of the time to connect.
 
@@ -94,7 +95,7 @@ def connect(
     read_lake(storage)
 
     def attempt() -> duckdb.DuckDBPyConnection:
-        snapshot = take_snapshot(storage, flag, longest_window)
+        snapshot = take_snapshot(storage, flag, longest_window, since)
         if flag is not None and snapshot.missing:  # otherwise only the queries fail that need such a file
             raise missing_error(storage, snapshot.missing)
         connection = _open_database(place, snapshot)
@@ -119,6 +120,7 @@ def reading(  # noqa: PLR0913 - those of `connect`
     flag: str | None = None,
     flag_views: bool = True,
     longest_window: int = 0,
+    since: int = 0,
 ) -> Iterator[_T]:
     """Yield the result of `read` on a connection to the lake, which is closed after the block.
 
@@ -126,7 +128,9 @@ def reading(  # noqa: PLR0913 - those of `connect`
     """
 
     def once() -> tuple[duckdb.DuckDBPyConnection, _T]:
-        connection = connect(lake, checkpoints, flag=flag, flag_views=flag_views, longest_window=longest_window)
+        connection = connect(
+            lake, checkpoints, flag=flag, flag_views=flag_views, longest_window=longest_window, since=since
+        )
         with _closed_on_error(connection, lake):
             return connection, read(connection)
 

@@ -57,7 +57,7 @@ class Selection:
     """Only files of the day of this time in µs, and of later days."""
 
 
-def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0) -> Snapshot:
+def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0, since: int = 0) -> Snapshot:
     """Return the current snapshot of a flag, or of all flags. Opens no table file and no segment.
 
     `longest_window` (µs) is that of metrics which the lake's contracts do not have. Raises UnknownFlag, DamagedFile
@@ -73,7 +73,7 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     elif contracts:
         segments = [(manifest, segment) for manifest, segment in segments if flag in segment.flags]
         window = max(longest_window, *map(longest_window_of, contracts))
-        files = _select_files(listed, flag, [segment for _, segment in segments], window)
+        files = _select_files(listed.filter(_is_since(since)), flag, [segment for _, segment in segments], window)
     else:
         known = sorted({contract.flag_key for contract in stored_contracts(storage, manifests)})
         raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")

@@ -12,7 +12,7 @@ from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import LocalStorage
 from sinks.views import connect, reading, unaccounted
 from tests.pipeline.lab import Lab
-from tests.readout.lakes import FLAG, Unit, joined
+from tests.readout.lakes import BEGIN, FLAG, Unit, joined
 
 DAY = 24 * 60
 CONTRACTS = (load_contract(FLAG, "a.yaml"), load_contract(FLAG.replace("answers", "other"), "b.yaml"))
@@ -53,6 +53,11 @@ def test_a_missing_file_is_named_to_those_who_need_it(lake: Path) -> None:
     for flag in ("other", None):
         with pytest.raises(DamagedFile, match=f"{file.relative_to(lake)} is missing"):
             ask(lake, "FROM facts", flag)
+
+
+def test_days_before_a_time_are_left_out(lake: Path) -> None:
+    with connect(lake, flag="other", since=int(BEGIN.timestamp() + 7 * DAY * 60) * 1_000_000) as connection:
+        assert connection.sql("SELECT min(unit_id) FROM facts").fetchall() == [("u7-0",)]
 
 
 def test_a_stray_file_is_not_counted(lake: Path) -> None:
