@@ -47,7 +47,7 @@ _LONGEST_ROUND: Final = 90 * MINUTE
 """The pauses between the segment rules of all flags add up to at most this, whatever they cost."""
 
 _WINDOW_SHARE: Final = 0.015
-_SEGMENT_SHARE: Final = 0.03
+_SEGMENT_SHARE: Final = 0.015  # DuckDB's own threads add nearly as much again
 """The share of a core that each kind of rule aims at, by pausing after each turn."""
 
 _ACK_TIMEOUT_S: Final = 10.0

@@ -1,6 +1,6 @@
 """Detects segments that are worse than in control: `{attribute: plan, segments: [team], metric: …, worseBy: 0.05}`.
 
-Unlike other rules, these compare what is known of all units so far, once an hour.
+Unlike other rules, these compare what is known of the units so far, once an hour.
 """
 
 import math
