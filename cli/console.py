@@ -53,6 +53,14 @@ def say(text: str) -> None:
     print(text)  # noqa: T201 - the result
 
 
+def confirm(question: str, alternative: str) -> None:
+    """Ask on stderr, and raise SettingsError unless the answer is yes."""
+    sys.stdout.flush()
+    typer.echo(f"\n{question} [y/N] ", nl=not sys.stdin.isatty(), err=True)
+    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        raise SettingsError(f"not confirmed, so nothing was changed; answer y, or {alternative}")
+
+
 def write(file: Path, text: str) -> None:
     """Write a result to a file that an option names. Raises SettingsError if that is not possible."""
     try:

@@ -1,57 +1,32 @@
 """`evidence forget`: removes units from the lake, and names the places that it does not reach."""
 
-import hashlib
-import hmac
-import secrets
+import re
 import sys
-import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 from uuid import uuid4
 
 import msgspec
 import typer
+from rich import box
+from rich.table import Table
+from rich.text import Text
 
 from cli.console import Exit, JsonOption, print_table, say, shown_progress, typed
-from contracts.dead_letters import DLQ_SUFFIX
-from contracts.errors import Fenced, KafkaError, SettingsError
-from contracts.records import TopicOffsets
-from contracts.text import elapsed, safe
-from operations.status import partition_states
+from contracts.errors import KafkaError, SettingsError, UnreadableTable
+from contracts.text import safe
+from operations.forgetting import Copies, await_workers, copies_outside
 from pipeline.clock import Clock
 from pipeline.read.topic_checks import Topic
-from pipeline.read.topics import describe_topics, topic_offsets
-from pipeline.settings import Settings, load
-from readout.format import listed
-from sinks.committing.commit import fencing
-from sinks.committing.lineage import lineages, newest_manifests, read_lake
-from sinks.committing.manifest import Manifest
-from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
-from sinks.storage import Storage, is_bucket, open_storage
-from sinks.views import reading
+from pipeline.read.topics import describe_topics
+from pipeline.settings import load
+from sinks.files.ids import read_ids
+from sinks.maintenance.erasure import Erasure
 
-_KEY: Final = "forgetting.key"
-"""Makes the other IDs of units. It outlives only a command that was killed, so that the next one gives the same IDs."""
-
-_PATIENCE_S: Final = 60.0  # without a new checkpoint; partitions may just go to another worker
-_PAUSE_S: Final = 0.5
-_TRIES: Final = 5  # to count the rows of a partition while workers replace its files
-
-_UNITS: Final = """
-SELECT unit_id FROM facts WHERE attributes[$name] = $value
-UNION SELECT unit_id FROM source.segments WHERE source.value_of(attributes, $name) = $value
-UNION SELECT unit_id FROM unit_events WHERE attributes[$name] = $value
-"""
-_TEXTS: Final = "SELECT unit_id, value FROM unjoined WHERE contains(value, $value)"
-
-
-class Copies(msgspec.Struct, frozen=True):
-    """A place outside of the lake's reach."""
-
-    place: str
-    what_to_do: str
+_MOST_SHOWN: Final = 20  # of a list; --json has all
 
 
 class Forgotten(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,250 +43,146 @@ class Forgotten(msgspec.Struct, frozen=True, kw_only=True):
     """Where there may be more."""
     trouble: str
     """Why the lake may get more rows of the units; mostly empty."""
+    replaced: Mapping[str, int]
+    """How often a pseudonym has replaced an ID in other units' rows, by column."""
+    not_found: Sequence[str]
+    remaining: Sequence[str]
+    """Where IDs may still be in the lake, and what to do."""
+    notes: Sequence[str]
 
 
 def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
-    units: Annotated[list[str] | None, typer.Argument(metavar="UNIT", help="Units, such as conv_98271.")] = None,
+    units: Annotated[list[str] | None, typer.Argument(metavar="UNIT", help="Unit IDs, such as conv_98271.")] = None,
     file: Annotated[
-        Path | None, typer.Option("--from", metavar="FILE", help="Forget the units in a file, too: one a line.")
+        Path | None, typer.Option("--from", metavar="FILE", help="Read IDs from a file, one per line.")
+    ] = None,
+    column: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Read the IDs from this column of a CSV or Parquet file.")
     ] = None,
     attribute: Annotated[
         list[str] | None,
         typer.Option(metavar="NAME=VALUE", help="Forget all units with this attribute, and the unit VALUE."),
     ] = None,
     keep_facts: Annotated[
-        bool, typer.Option("--keep-facts", help="Keep facts and decided records, under a random unit ID.")
+        bool,
+        typer.Option(
+            "--keep-facts", help="Keep facts and decided records under a random ID. Metrics from tables still change."
+        ),
     ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count what would be removed.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be removed.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove units from the lake for good, while workers run, and name the places that have copies.
+    """Permanently remove units from the lake while workers run, and list the other places that have copies.
 
-    Exits 4 if workers have not read all that was published before: run it again when they have.
+    Exits 4 if an ID may still be in the lake; the output says where, and what to do.
     """
     settings = load()
-    storage = open_storage(settings.lake)
-    read_lake(storage)
-    named, attributes = {*map(typed, units or ()), *_lines(file)}, [*map(_attribute, attribute or ())]
-    if not (named or attributes):
+    listed = _read_list(file, column)
+    ids = {*map(typed, units or ()), *listed} - {""}
+    attributes = {*map(_parse_attribute, attribute or ())}
+    if not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
-    found, trouble, done = RowsOfUnits(), "", set[str]()
+
+    erasure = Erasure(
+        settings.lake, ids, attributes, keep_facts=keep_facts, clock=Clock().now, new_id=lambda: uuid4().hex[:12]
+    )
     with shown_progress("partitions read") as progress:
-        # Workers may have read more units with the attribute meanwhile.
-        while not trouble and (
-            chosen := named.union(*(units_with(settings.lake, *each) for each in attributes)) - done
-        ):
-            with _forgetting(storage, chosen, rename=keep_facts) as forgetter:
-                if dry_run:
-                    found = _count(storage, forgetter)
-                    break
-                more, trouble = _remove(settings, storage, forgetter, progress)
-            found.add(more)
-            done |= chosen
+        erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, progress))
+    if rows := [line for line in erased.not_found if line in listed and column is None and re.search("[,;\t|]", line)]:
+        erased.remaining.append(
+            f"{file} has lines with several columns, such as {rows[0]}; give it a header and add --column NAME"
+        )
+
     topics = dict[str, Topic]()
-    if not (dry_run or trouble):
+    if not (dry_run or erased.trouble):
         with suppress(KafkaError):
             topics = describe_topics(settings)
     forgotten = Forgotten(
-        units=len(found.units),
+        units=len(erased.rows.units),
         dry_run=dry_run,
-        removed=found.removed,
-        renamed=found.renamed,
-        copies=[*_copies_outside(settings, storage, topics)],
-        trouble=trouble,
+        removed=erased.rows.removed,
+        renamed=erased.rows.renamed,
+        copies=[*copies_outside(settings, erasure.metrics, topics)],
+        trouble=erased.trouble,
+        replaced=erased.replaced,
+        not_found=erased.not_found,
+        remaining=erased.remaining,
+        notes=erased.notes,
     )
     if as_json:
         say(msgspec.json.encode(forgotten).decode())
     else:
-        _print(forgotten)
-    if trouble:
+        _print(forgotten, requested=len(ids | {value for _, value in attributes}))
+    if erased.trouble or (erased.remaining and not dry_run):
         raise typer.Exit(Exit.PARTLY)
 
 
-# Which units
-
-
-def _lines(file: Path | None) -> Iterator[str]:
-    """Yield the units in a file."""
+def _read_list(file: Path | None, column: str | None) -> set[str]:
     if file is None:
-        return
+        if column is not None:
+            raise SettingsError("--column names a column of a file; add --from FILE")
+        return set()
     try:
-        text = file.read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeError) as error:
-        why = getattr(error, "strerror", None) or "it is not UTF-8"
-        raise SettingsError(f"cannot read {file}: {why}; name a text file with a unit on each line") from None
-    yield from filter(None, map(str.strip, text.splitlines()))
+        return set(read_ids(file, column))
+    except UnreadableTable as error:
+        raise SettingsError(str(error)) from None
 
 
-def _attribute(text: str) -> tuple[str, str]:
+def _parse_attribute(text: str) -> tuple[str, str]:
     name, _, value = typed(text).partition("=")
     if not (name and value):
         raise SettingsError(f"--attribute {text}: write name=value, such as customer_id=cust_42")
     return name, value
 
 
-def units_with(lake: str, name: str, value: str) -> set[str]:
-    """Return the units that have the attribute in any record of the lake, and the value: it may be a unit itself."""
-
-    def read(connection: Any) -> set[str]:  # noqa: ANN401 - DuckDB's, which the command needs nowhere else
-        found = {unit for (unit,) in connection.execute(_UNITS, {"name": name, "value": value}).fetchall()}
-        texts = connection.execute(_TEXTS, {"value": value}).fetchall()
-        return found | {unit for unit, text in texts if _has(text, name, value)}
-
-    with reading(lake, read) as units:
-        return units | {value}
-
-
-def _has(text: str, name: str, value: str) -> bool:
-    """Return whether the JSON of a record has the attribute; it may be in an envelope."""
-    with suppress(ValueError, RecursionError):
-        values = [msgspec.json.decode(text)]
-        while values:
-            if isinstance(body := values.pop(), dict):
-                attributes = body.get("attributes")
-                if isinstance(attributes, dict) and attributes.get(name) == value:
-                    return True
-                values += body.values()
-    return False
-
-
-# Removing them, together with records that workers have not read yet
-
-
-@contextmanager
-def _forgetting(storage: Storage, units: Collection[str], *, rename: bool) -> Iterator[Forgetter]:
-    """Yield what removes the units. With `rename`, their facts stay under IDs that are random once the block ends."""
-    key = b""
-    if rename:
-        storage.create_once(_KEY, secrets.token_bytes(32))
-        key = storage.read(_KEY)
-
-    def other_id(unit: str) -> str:
-        return f"forgotten-{hmac.digest(key, unit.encode(), hashlib.sha256).hex()[:32]}"
-
-    yield Forgetter(
-        storage, units, clock=Clock().now, new_id=lambda: uuid4().hex[:12], rename=other_id if rename else None
-    )
-    if rename:
-        storage.delete(_KEY)
-
-
-def _count(storage: Storage, forgetter: Forgetter) -> RowsOfUnits:
-    """Return what the lake has of the units."""
-    found = RowsOfUnits()
-    for lineage in lineages(storage):
-        for tries in range(1, _TRIES + 1):
-            manifest = lineage.newest()
-            if manifest is None:
-                break
-            try:
-                with fencing(storage, manifest):
-                    found.add(forgetter.find(manifest))
-                break
-            except Fenced:
-                if tries == _TRIES:
-                    raise
-    return found
-
-
-def _remove(
-    settings: Settings, storage: Storage, forgetter: Forgetter, progress: Callable[[int, int], None]
-) -> tuple[RowsOfUnits, str]:
-    """Remove the units; return what was removed, and why there may be more of them: mostly an empty text."""
-    found, unread = RowsOfUnits(), None
-    patience_s = _PATIENCE_S + 2 * settings.checkpoint_interval / 1_000_000
-    while True:
-        more = RowsOfUnits()
-        for lineage in lineages(storage):
-            more.add(forgetter.forget(lineage.partition))
-        found.add(more)
-        if unread:
-            where = f"partition{'s' * (len(unread) > 1)} {listed(map(str, unread))}"
-            return found, f"no worker reads {where}, which may have more of the units: start one, then run this again"
-        # Workers have copied rerouted records to other partitions: wait until these are read, too.
-        if unread is not None and not (more.removed + more.renamed)["refused.rerouted"]:
-            return found, ""
-        try:
-            ends = topic_offsets(settings)
-        except KafkaError as error:
-            return found, f"{error}, and run this again: workers may still read records of the units"
-        unread = _await_workers(storage, ends, patience_s, progress)
-
-
-def _await_workers(
-    storage: Storage, ends: Mapping[str, TopicOffsets], patience_s: float, progress: Callable[[int, int], None]
-) -> list[int]:
-    """Return the partitions that are not read up to `ends`, as soon as there are none or no worker has made progress.
-
-    `ends` are those of the topics, by name. `progress` is called with the number of partitions that are read, and all.
-    """
-    partitions = max((topic.partitions for topic in ends.values()), default=0)
-    manifests: list[Manifest] = []
-    changed_at = time.monotonic()
-    while True:
-        before, manifests = manifests, newest_manifests(storage, manifests)
-        unread = unread_partitions(manifests, ends)
-        progress(partitions - len(unread), partitions)
-        if manifests != before:
-            changed_at = time.monotonic()
-        if not unread or time.monotonic() - changed_at >= patience_s:
-            return unread
-        time.sleep(_PAUSE_S)
-
-
-def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOffsets]) -> list[int]:
-    """Return the partitions whose manifests do not reach the ends of the topics."""
-    partitions = partition_states({each.partition: each for each in manifests}, ends, now=0, checkpoint_interval=0)
-    return [each.number for each in partitions if any(each.lag.values())]
-
-
-# What the command says
-
-
-def _copies_outside(settings: Settings, storage: Storage, topics: Mapping[str, Topic]) -> Iterator[Copies]:
-    """Yield the places outside of the lake that may have copies; `topics` are those that could be read, by name."""
-    letters = [topic + DLQ_SUFFIX for topic in settings.topics]
-    for what, names, until_then in (
-        ("records", settings.topics, "until then, a new lake reads them"),
-        ("dead letters", letters, "do not replay them"),
-    ):
-        kept = [topics[name].retention_ms for name in names if name in topics]
-        if len(kept) < len(names):
-            remedy = "they expire as retention.ms says"
-        elif None in kept:
-            remedy = "some topics keep them for ever: run kafka-delete-records"
-        else:
-            remedy = f"they expire after {elapsed(1_000 * max(filter(None, kept), default=0))}"
-        yield Copies(f"{what} in {', '.join(names)}", f"{remedy}; {until_then}")
-    if any("/_delta_log/" in name for name in storage.list("tables")):
-        yield Copies("the Delta log", "run: evidence export delta; delete the units where its tables were copied to")
-    if is_bucket(settings.lake):
-        yield Copies("old versions of objects", "if the bucket keeps them, let a lifecycle rule delete them")
-    yield Copies("backups, exports and notebooks", "delete the units there, or let the copies expire")
-
-
-def _print(forgotten: Forgotten) -> None:
-    from rich import box  # noqa: PLC0415 - takes 40 ms
-    from rich.table import Table  # noqa: PLC0415
-
+def _print(forgotten: Forgotten, requested: int) -> None:
     would = "would be " if forgotten.dry_run else ""
-    counts = {f"{would}removed": forgotten.removed, f"{would}kept without the unit": forgotten.renamed}
-    shown = {title: rows for title, rows in counts.items() if rows or rows is forgotten.removed}
-    rows = Table("rows", box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    for title in shown:
-        rows.add_column(title, justify="right")
-    for fate in sorted({*forgotten.removed, *forgotten.renamed}):
-        numbers = (f"{counted.get(fate, 0):,}" for counted in shown.values())
-        rows.add_row(fate.replace("_", " ").replace(".", ", "), *numbers)
+    problems = [*filter(None, [forgotten.trouble]), *forgotten.remaining]
     if forgotten.units:
-        say(f"{forgotten.units:,} unit{'s' * (forgotten.units > 1)} {would}forgotten\n")
-        print_table(rows)
+        outcome = "removed, but the request is incomplete" if problems else "forgotten"
+        say(f"{forgotten.units:,} unit{'s' * (forgotten.units > 1)} {would}{outcome}\n")
+        print_table(_rows_table(forgotten, would))
+    elif forgotten.replaced or problems:
+        say("no rows of such a unit were found")
     else:
         say("nothing to forget: the lake has no rows of such a unit")
+
+    if forgotten.replaced:
+        counts = ", ".join(f"{count:,} in {column}" for column, count in sorted(forgotten.replaced.items()))
+        say(f"\nMentions elsewhere {would or 'were '}replaced with a pseudonym: {counts}.")
+    if forgotten.not_found:
+        say(f"\nNot found ({len(forgotten.not_found):,} of {requested:,}):")
+        say("\n".join(f"  {line}" for line in _abridge(forgotten.not_found)))
+    for note in forgotten.notes:
+        say(f"\n{safe(note)}")
+
     copies = Table("copies outside of the lake", "what to do", box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for copy in forgotten.copies:
-        copies.add_row(safe(copy.place), safe(copy.what_to_do))
+        copies.add_row(Text(safe(copy.place)), Text(safe(copy.what_to_do)))
     say("")
     print_table(copies)
-    if forgotten.trouble:
-        print(f"\nevidence: {safe(forgotten.trouble)}", file=sys.stderr)  # noqa: T201
+
+    sys.stdout.flush()
+    for problem in _abridge(problems):
+        print(f"\nevidence: {problem}", file=sys.stderr)  # noqa: T201
+
+
+def _rows_table(forgotten: Forgotten, would: str) -> Table:
+    columns = {f"{would}removed": forgotten.removed}
+    if forgotten.renamed:
+        columns[f"{would}kept without the unit"] = forgotten.renamed
+
+    table = Table("rows", box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
+    for title in columns:
+        table.add_column(title, justify="right")
+    for fate in sorted({*forgotten.removed, *forgotten.renamed}):
+        counts = (f"{by_fate.get(fate, 0):,}" for by_fate in columns.values())
+        table.add_row(fate.replace("_", " ").replace(".", ", "), *counts)
+    return table
+
+
+def _abridge(lines: Sequence[str]) -> list[str]:
+    shown = [safe(line) for line in lines[:_MOST_SHOWN]]
+    if len(lines) > _MOST_SHOWN:
+        shown.append(f"and {len(lines) - _MOST_SHOWN:,} more; --json lists all")
+    return shown

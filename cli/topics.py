@@ -1,19 +1,29 @@
-"""`evidence topics`: creates the topics and checks them."""
+"""`evidence topics`: creates the topics, checks them, and continues a lake after they have changed."""
 
 import json
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
 
-from cli.console import Exit, JsonOption, say
+from cli.console import Exit, JsonOption, confirm, say, shown_progress
+from contracts.errors import SettingsError
 from contracts.flags import ContractBook
+from contracts.text import safe
+from contracts.times import format_time
+from operations.topics.adoption import Plan
+from operations.topics.checks import find_problems
+from operations.topics.cluster import fit_dead_letter_topics, open_adoption, unfit_dead_letter_topics
 from pipeline.flags_in_use import known_flags
 from pipeline.read import topics as cluster
 from pipeline.settings import Settings, load
+from sinks.committing.manifest import Gap
 from sinks.storage import open_storage
 
-topics = typer.Typer(help="Create the topics, or check them.", no_args_is_help=True, add_completion=False)
+topics = typer.Typer(
+    help="Create and check the topics, or adopt changed ones.", no_args_is_help=True, add_completion=False
+)
 
 
 @topics.command("create")
@@ -36,19 +46,105 @@ def create(
 
 @topics.command("check")
 def check(as_json: JsonOption = False) -> None:
-    """List the problems of the topics, each with its fix. Exits 1 if one of them is an error."""
+    """List problems of the topics and reasons why a worker would not start, each with its fix. Exits 1 on errors."""
     settings = load()
-    problems = cluster.check_topics(settings, _contracts(settings))
+    problems = find_problems(settings, open_storage(settings.lake), _contracts(settings))
     if as_json:
         fields = ("severity", "topic", "message", "remedy")
         say(json.dumps([{name: getattr(problem, name) for name in fields} for problem in problems]))
     else:
         for problem in problems:
-            say(f"{problem.severity}: {problem.topic}: {problem.message}; {problem.remedy}")
+            say(safe(f"{problem.severity}: {problem.topic}: {problem.message}; {problem.remedy}"))
         if not problems:
             say("the topics are fine")
     if any(problem.severity == "error" for problem in problems):
         raise typer.Exit(Exit.WRONG)
+
+
+@topics.command("adopt")
+def adopt(
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only explain the changes and their cost.")] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Continue the lake after its topics changed or records were lost, with its facts and open windows.
+
+    Covers added partitions, renamed or recreated topics, a new cluster, expired records and lost segments. If it is
+    interrupted, run it again.
+    """
+    if as_json and not (yes or dry_run):
+        raise SettingsError("--json cannot ask for confirmation; add --yes or --dry-run")
+    settings = load()
+    adoption = open_adoption(settings)
+    with shown_progress("records compared") as adoption.progress:
+        plan = adoption.plan()
+    unfit = unfit_dead_letter_topics(settings) if plan.changes else []
+    if not as_json:
+        say("\n".join(_explain(plan, unfit)))
+
+    adopts = bool(plan.changes) and not dry_run
+    if adopts:
+        if not yes:
+            confirm("Continue? This cannot be undone.", "add --yes")
+        if unfit:
+            fit_dead_letter_topics(settings)
+        with shown_progress("records compared") as adoption.progress:
+            plan.gaps = adoption.apply()
+
+    if as_json:
+        say(json.dumps({**asdict(plan), "gaps": [*map(dict, plan.gaps)], "dry_run": dry_run, "adopted": adopts}))
+    elif adopts:
+        say(f"\nDone. The lake continues in generation {plan.generation}; start the workers again.")
+        if plan.gaps:
+            say('To see the recorded losses: evidence query "FROM gaps"')
+    elif plan.changes:
+        say("\nDry run: nothing was changed.")
+
+
+def _explain(plan: Plan, unfit_dead_letters: Sequence[str]) -> Iterator[str]:
+    if not plan.changes:
+        yield "Nothing to adopt: the topics continue where the lake ends."
+        return
+
+    yield "What changed"
+    yield from (f"  {change}" for change in plan.changes)
+
+    yield "\nWhat happens"
+    yield "  All facts are kept, and open windows continue."
+    if plan.starts_generation:
+        yield f"  Running workers stop, and generation {plan.generation} starts with {plan.open_events:,} open events."
+    if plan.new_topics:
+        yield f"  The new topics are read from the start, except {plan.mirrored:,} records that were read before."
+    if unfit_dead_letters:
+        yield f"  These dead-letter topics are created or get more partitions: {', '.join(unfit_dead_letters)}."
+
+    yield "\nWhat it costs"
+    yield from (f"  {cost}" for cost in _costs(plan))
+
+
+def _costs(plan: Plan) -> Iterator[str]:
+    yield from map(_describe_gap, plan.gaps)
+    if plan.events_in_lost_segments:
+        yield f"Up to {plan.events_in_lost_segments:,} open events are lost. Restoring the files avoids this."
+    if plan.gaps or plan.events_in_lost_segments:
+        yield "Each loss is recorded as a gap, which the account, the audit and readouts show."
+    elif plan.mirrored:
+        yield "No record is lost, provided that the mirror is complete."
+    else:
+        yield "No record is lost."
+    if plan.backlog:
+        yield f"Up to {plan.backlog:,} unread records are copied to new partitions; other consumers see them twice."
+    if plan.starts_generation:
+        yield "evidence verify no longer compares earlier records with Kafka; it still checks their files and offsets."
+
+
+def _describe_gap(gap: Gap) -> str:
+    place = f"{gap.topic} [{gap.partition}]"
+    if gap.next_offset is None:
+        return f"{place}: unread records of the old topic, if it had any from offset {gap.first_offset} on, are lost."
+    lost = "1 unread record is lost" if gap.records == 1 else f"{gap.records:,} unread records are lost"
+    times = f", from about {format_time(gap.since)} to {format_time(gap.until)}" if gap.since and gap.until else ""
+    return f"{place}: {lost}, offsets {gap.first_offset} to {gap.next_offset - 1}{times}."
 
 
 def _contracts(settings: Settings) -> ContractBook:

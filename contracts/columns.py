@@ -58,6 +58,9 @@ EVENT: Final = pa.schema(
         pa.field("cancelled", pa.bool_()),
         # CRC-32 of `value`, signed; with the event time, it is the duplicate key of an event without an ID
         pa.field("checksum", pa.int32()),
+        # where an event was read that was carried over from an earlier generation; null for all others
+        pa.field("origin_generation", pa.int32()),
+        pa.field("origin_partition", pa.int32()),
     ]
 )
 

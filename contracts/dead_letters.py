@@ -1,7 +1,7 @@
 """Refusals, the reasons why a record is no valid event, and dead letters: such records as they are in `<topic>.dlq`.
 
 A dead letter has the key, value and headers of its record, and headers that say what is wrong and where the record is.
-Its identity is the topic, partition and offset of the record: the same dead letter may be sent more than once.
+Its identity is the position of the record: the same dead letter may be sent more than once.
 
 Headers that begin with `__dlq.errors.` are Kafka's standard for dead letters (KIP-1191).
 """
@@ -70,6 +70,7 @@ _HEADERS: Final = {
 }
 """The headers of a dead letter, by field of `DeadLetter`. Each has all of them, but for `_OPTIONAL`."""
 _OPTIONAL: Final = frozenset({"flag", "variation"})
+_GENERATION_HEADER: Final = "evidence.dlq.generation"  # absent in the first generation
 _LONGEST_COUNT: Final = 9  # digits
 
 _MOST_PROBLEMS: Final = 20  # in the details of a refusal, which must fit into a header
@@ -148,6 +149,7 @@ class DeadLetter:
     cut: tuple[int, str] | None = None  # size and SHA-256 of the value before it was truncated
     flag: str | None = None  # as the record names it, valid or not
     variation: str | None = None
+    generation: int = 1  # of the lake, when the record was read
 
     @classmethod
     def from_record(cls, key: bytes | None, value: bytes | None, headers: Headers) -> Self | None:
@@ -158,6 +160,7 @@ class DeadLetter:
             fields |= {field: ours.get(_HEADERS[field]) for field in _OPTIONAL}
             fields |= {"partition": _number(fields["partition"], 2**31), "offset": _number(fields["offset"], 2**63)}
             fields |= {field: parse_time(fields[field]) for field in ("failed_at_us", "timestamp_us")}
+            fields["generation"] = _number(ours.get(_GENERATION_HEADER, "1"), 2**31)
             if "evidence.dlq.truncated" in ours:
                 fields["cut"] = (int(ours["evidence.dlq.size"]), ours["evidence.dlq.sha256"])
         except (KeyError, ValueError):
@@ -172,8 +175,9 @@ class DeadLetter:
 
     @property
     def origin(self) -> str:
-        """Where the record is: `topic/partition/offset`."""
-        return f"{self.topic}/{self.partition}/{self.offset}"
+        """Where the record is: `topic/partition/offset`, followed by `@generation` after the first generation."""
+        place = f"{self.topic}/{self.partition}/{self.offset}"
+        return place if self.generation == 1 else f"{place}@{self.generation}"
 
     def headers(self) -> list[Header]:
         """Return the record's own headers, in order, and then those that describe the dead letter."""
@@ -181,6 +185,8 @@ class DeadLetter:
         ours[REPLAY_COUNT_HEADER] = self.replay_count
         for field in ("failed_at_us", "timestamp_us"):
             ours[_HEADERS[field]] = format_time(getattr(self, field))
+        if self.generation > 1:
+            ours[_GENERATION_HEADER] = self.generation
         if self.cut is not None:
             size, digest = self.cut
             ours |= {"evidence.dlq.truncated": "true", "evidence.dlq.size": size, "evidence.dlq.sha256": digest}

@@ -73,6 +73,16 @@ class KafkaUnavailable(KafkaError):
     """No broker answers."""
 
 
+class TlsFailure(KafkaUnavailable):
+    """A broker answers, but the TLS handshake fails."""
+
+    def __init__(self, brokers: str, why: str) -> None:
+        super().__init__(
+            f"the TLS handshake with {brokers} failed ({why}); check EVIDENCE_KAFKA_SSL_CA, EVIDENCE_KAFKA_SSL_CERT, "
+            "and that the broker's certificate has this host name"
+        )
+
+
 class OffsetsLost(KafkaError):
     """The next offsets to read are no longer in the topic."""
 

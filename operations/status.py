@@ -7,12 +7,13 @@ from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
-from contracts.errors import ContractError, DamagedFile, KafkaUnavailable, SettingsError
+from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, SettingsError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from contracts.text import elapsed
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
+from pipeline.preflight import known_start_problems
 from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.settings import Settings
 from pipeline.telemetry.health import overdue_after
@@ -136,6 +137,8 @@ def look(settings: Settings, now: int) -> Status:
     signals = [each for each in SignalStore(storage).all() if each.is_open(now)]
     signals.sort(key=lambda each: (each.severity == "severe", each.time), reverse=True)
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
+    has_all_topics = len(sources) == len(settings.topics)
+    worker_problems = known_start_problems(settings, storage, sources, flags.contracts) if has_all_topics else ()
     damage = []
     try:
         refused = _count_refused(settings.lake, now - HOUR)
@@ -151,7 +154,7 @@ def look(settings: Settings, now: int) -> Status:
         brokers=settings.bootstrap_servers,
         partitions=partitions,
         refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
-        problems=[*unreachable, *damage, *blockers(manifests.values(), names, topics, partitions, flags.wrong, now)],
+        problems=[*unreachable, *damage, *blockers(worker_problems, names, topics, partitions, flags.wrong, now)],
         totals=dict(sorted(sum((Counter(each.totals) for each in manifests.values()), Counter[str]()).items())),
         harm=[
             Harm(each.id, each.flag_key, each.rule, each.variation, each.severity, each.time, each.summary)
@@ -206,7 +209,7 @@ def partition_states(
 
 
 def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
-    manifests: Iterable[Manifest],
+    worker_problems: Iterable[EvidenceError],
     names: Iterable[str],
     topics: Mapping[str, TopicOffsets],
     partitions: Iterable[PartitionStatus],
@@ -214,11 +217,9 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     now: int,
 ) -> Iterator[Blocker]:
     """Yield what blocks the pipeline. `names` are the topics that must exist, `topics` those that do."""
-    marks = {mark.name: mark for manifest in manifests for mark in manifest.topics.values()}
-    foreign = [name for name, mark in marks.items() if name in topics and not mark.is_topic(topics[name].topic_id)]
-    if foreign:
-        text = f"The lake was read from other topics than {', '.join(foreign)} on these brokers: the topic IDs differ."
-        yield Blocker(text, "correct EVIDENCE_BOOTSTRAP_SERVERS or EVIDENCE_LAKE")
+    for problem in worker_problems:
+        text, _, fix = str(problem).partition("; ")
+        yield Blocker(f"Workers cannot start: {text}.", fix)
     for name in names:
         if name not in topics:
             yield Blocker(f"The topic {name} does not exist.", "evidence topics create")

@@ -31,13 +31,16 @@ from pipeline.read.continuity import (
 )
 from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
+from pipeline.suppression import Suppression
 from pipeline.write.checkpoint import first_manifest
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
+from sinks.committing.archives import ranges, ranges_by_log
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import lacks_columns
 from sinks.maintenance.takeover import take_over
+from sinks.maintenance.tombstones import Tombstones
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -114,6 +117,8 @@ class OwnedPartitions:
     """Whether Kafka has assigned anything yet, be it no partition."""
     taking_over_since: int | None = None
     """Monotonic µs."""
+    _generation: int | None = None
+    _tombstones: Tombstones | None = None
     _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def take_over(self, assigned: set[TP]) -> Mapping[TP, int]:
@@ -144,6 +149,7 @@ class OwnedPartitions:
                     f"partitions {sorted(split)} of {', '.join(topics)} went to different workers; "
                     "see that all workers of the group run this software"
                 )
+            await self.refresh_tombstones()
             missing = sorted(numbers)
             while missing:
                 recoveries = [self._own(number, states) for number in missing]
@@ -166,6 +172,7 @@ class OwnedPartitions:
         async with self._changing:
             if not any(tp.partition == number for tp in self.app.consumer.assignment()):
                 return
+            await self.refresh_tombstones()  # `evidence forget` may have fenced it
             await self._own(number, states)
         await self.rewind(self.owned[number], *self.settings.topics)
 
@@ -210,6 +217,13 @@ class OwnedPartitions:
             for topic, fetches in owned.fetches.items():  # they do not report it while reading waits for memory
                 fetches.end = max(fetches.end, states[topic].end[number])
 
+    async def refresh_tombstones(self) -> None:
+        """Read the IDs that were forgotten since the last call."""
+        if self._tombstones is None:
+            self._tombstones = await asyncio.to_thread(Tombstones, self.storage, self.lake_id)
+        else:
+            await asyncio.to_thread(self._tombstones.refresh)
+
     async def _own(self, number: int, states: Mapping[str, TopicOffsets]) -> None:
         """Continue the partition from its newest manifest, unless it already does."""
         manifest = await asyncio.to_thread(
@@ -233,12 +247,21 @@ class OwnedPartitions:
                 },
             )
         check_continuity(manifest, states, self.lake_id)
+        self._generation = self._generation or manifest.generation
+        if manifest.generation != self._generation or not manifest.topics:
+            raise TopicsUnfit(f"the lake has moved to generation {manifest.generation}; restart this worker")
         manifest = adopt_ids(manifest, states)
+        mirrored = ranges_by_log(await asyncio.to_thread(ranges, self.storage, manifest, "mirrored"))
+        suppression = Suppression(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
         mono = self.clock.mono()
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
             partition=Partition(
-                manifest, replace(self.options, partitions=partition_count(states)), self.decoder, self.send
+                manifest,
+                replace(self.options, partitions=partition_count(states)),
+                self.decoder,
+                self.send,
+                suppression,
             ),
             base=manifest,
             fetches={topic: TopicFetches(state.end[number], mono) for topic, state in states.items()},

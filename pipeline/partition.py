@@ -13,18 +13,20 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, Refusal
-from contracts.placement import murmur2_partition, partition_of_hashes, partitioner_of, unit_hashes
+from contracts.placement import partition_of_hashes, partitioner_of, unit_hashes
 from contracts.records import Record
-from contracts.times import format_time, record_time
+from contracts.times import LATEST, format_time, record_time
 from pipeline.decode.decoder import Decoder
-from pipeline.decode.judge import RecordNames, names_in
+from pipeline.decode.judge import names_in
 from pipeline.join.watermark import JointWatermark
 from pipeline.read.fetch import FetchPart
+from pipeline.suppression import Suppression
 from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import RefusedRecord, Unsaved
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import UNIT_HASH
+from sinks.maintenance.tombstones import NOT_FORGOTTEN
 
 if TYPE_CHECKING:
     from contracts.columns import Kind
@@ -55,13 +57,22 @@ class Partition:
     """
 
     def __init__(
-        self, manifest: Manifest, options: PartitionOptions, decoder: Decoder, send: Callable[[OutgoingRecord], None]
+        self,
+        manifest: Manifest,
+        options: PartitionOptions,
+        decoder: Decoder,
+        send: Callable[[OutgoingRecord], None],
+        suppression: Suppression | None = None,
     ) -> None:
         """Continue where `manifest` ends."""
         self.number = manifest.partition
         self.decoder = decoder
         """Reads the next records; replace it only right after `freeze`, so that each checkpoint has one."""
         self.next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()}
+        self.suppression = suppression or Suppression()
+        self.suppression.follow(manifest)
+        self._logs = {topic.name: manifest.log(topic.name) for topic in manifest.topics.values()}
+        self._backlog_ends = {topic.name: topic.backlog_end for topic in manifest.topics.values()}
         self._kinds = {topic.name: cast("Kind", kind) for kind, topic in manifest.topics.items()}
         self._options = options
         self._send = send
@@ -87,13 +98,9 @@ class Partition:
         expected = self.next_offsets[topic]
         if fetched.start != expected:
             return fetched.start < expected
+
         if fetched.next_offset > expected:
-            self.unsaved.since = mono if self.unsaved.since is None else self.unsaved.since
-            if fetched.next_offset - fetched.start > len(fetched.records):
-                offsets = [fetched.start - 1, *(record.offset for record in fetched.records), fetched.next_offset]
-                ranges = [(a + 1, b) for a, b in pairwise(offsets) if b > a + 1]
-                self.unsaved.undelivered.setdefault(topic, []).extend(ranges)
-            self.next_offsets[topic] = fetched.next_offset
+            self._move_offset(topic, fetched, mono)
         if fetched.records:
             self._read(topic, fetched.records, now)
         if fetched.at_end:
@@ -106,9 +113,11 @@ class Partition:
 
     def freeze(self, mono: int) -> Unsaved:
         """Return the state and all that was read since the last freeze, and start anew."""
-        unsaved, self.unsaved = self.unsaved, Unsaved()
-        unsaved.next_offsets, unsaved.watermark = dict(self.next_offsets), self.advance(mono)
-        return unsaved
+        frozen = self.unsaved
+        frozen.next_offsets = dict(self.next_offsets)
+        frozen.watermark = self.advance(mono)
+        self.unsaved = Unsaved()
+        return frozen
 
     def end(self, ends: dict[str, int], mono: int) -> None:
         """Treat each topic as at its end that was read up to its offset in `ends`, and no further."""
@@ -116,69 +125,142 @@ class Partition:
             if self.next_offsets[topic] == end:
                 self._watermark.at_end(topic, mono)
 
+    def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
+        """Move the next offset past a part, and note the offsets in it that have no record."""
+        if self.unsaved.since is None:
+            self.unsaved.since = mono
+        self.next_offsets[topic] = fetched.next_offset
+
+        if fetched.next_offset - fetched.start > len(fetched.records):
+            offsets = [fetched.start - 1, *(record.offset for record in fetched.records), fetched.next_offset]
+            holes = [(before + 1, after) for before, after in pairwise(offsets) if after > before + 1]
+            self.unsaved.undelivered.setdefault(topic, []).extend(holes)
+
     def _read(self, topic: str, records: Sequence[Record], now: int) -> None:
-        unsaved, decoded = self.unsaved, self.decoder.decode(self._kinds[topic], topic, records, now)
+        """Decode records, send away those that do not belong here, and buffer the rest."""
+        kind = self._kinds[topic]
+        records = self._drop_mirrored(topic, records)
+
+        decoded = self.decoder.decode(kind, topic, records, now)
+        self.unsaved.odd_fields += decoded.count_odd()
+        self._note_versions(topic, decoded.events)
         for refusal in decoded.refused:
             self._refuse(topic, refusal, now)
-        unsaved.odd_fields += decoded.count_odd()
-        self._note_versions(topic, decoded.events)
-        events = self._well_placed(topic, decoded.events, records, now)
-        if events.num_rows and self._kinds[topic] == "guardrail":
-            unsaved.is_urgent |= self._options.is_urgent(events)
-        latest = None
-        # Events that name their unit alone may be in any partition: they are read by unit.
-        for batch, read in (events, unsaved.events), (decoded.unit_events, unsaved.unit_events):
-            if batch.num_rows:
-                read.append(batch)
-                unsaved.rows += batch.num_rows
-                unsaved.size += batch.nbytes
-                latest = max(latest or 0, pc.max(batch["event_time"]).value)
-        self._watermark.observe(topic, latest)
 
-    def _well_placed(self, topic: str, events: pa.RecordBatch, records: Sequence[Record], now: int) -> pa.RecordBatch:
-        """Return the events whose unit ID belongs to this partition, with its hash; reroute or refuse the others."""
+        events = self._drop_deleted(topic, decoded.events)
+        events = self._reroute_misplaced(topic, events, records, now)
+        # Events without a flag may stay in any partition: queries find them by unit.
+        unit_events = self._drop_deleted(topic, decoded.unit_events)
+
+        self._watermark.observe(topic, None)  # the topic is not at its end, even if no record was valid
+        self._buffer(topic, events, self.unsaved.events)
+        self._buffer(topic, unit_events, self.unsaved.unit_events)
+        if kind == "guardrail" and events.num_rows:
+            self.unsaved.is_urgent |= self._options.is_urgent(events)
+
+    def _buffer(self, topic: str, events: pa.RecordBatch, buffer: list[pa.RecordBatch]) -> None:
+        if not events.num_rows:
+            return
+        buffer.append(events)
+        self.unsaved.rows += events.num_rows
+        self.unsaved.size += events.nbytes
+        self._watermark.observe(topic, pc.max(events["event_time"]).value)
+
+    def _drop_mirrored(self, topic: str, records: Sequence[Record]) -> Sequence[Record]:
+        """Return the records that no earlier generation has read."""
+        if records[0].offset >= self.suppression.mirrored_until(topic):
+            return records
+        unread = []
+        for record in records:
+            if self.suppression.is_mirrored(topic, record.offset):
+                self._note_suppressed("mirrored", topic, [record.offset])
+            else:
+                unread.append(record)
+        return unread
+
+    def _drop_deleted(self, topic: str, events: pa.RecordBatch) -> pa.RecordBatch:
+        """Return the events that neither `evidence forget` nor retention has deleted before."""
+        rules = {"forget": self.suppression.are_forgotten, "EVIDENCE_KEEP_EVENTS": self.suppression.are_expired}
+        for rule, are_deleted in rules.items():
+            is_deleted = are_deleted(events)
+            if is_deleted.any():
+                self._note_suppressed(rule, topic, events["offset"].to_numpy()[is_deleted].tolist())
+                events = events.filter(pa.array(~is_deleted))
+        return events
+
+    def _reroute_misplaced(
+        self, topic: str, events: pa.RecordBatch, records: Sequence[Record], now: int
+    ) -> pa.RecordBatch:
+        """Return the events whose unit belongs to this partition, with its hash; reroute or refuse the others."""
         hashes = unit_hashes(events["unit_id"])
         events = events.append_column(UNIT_HASH, pa.array(hashes))
-        here = partition_of_hashes(hashes, self._options.partitions) == self.number
-        if here.all():
+        targets = partition_of_hashes(hashes, self._options.partitions)
+        is_here = targets == self.number
+        if is_here.all():
             return events
-        by_offset = {record.offset: record for record in records}
-        for row in np.flatnonzero(~here).tolist():
-            self._misplace(topic, events["unit_id"][row].as_py(), by_offset[events["offset"][row].as_py()], now)
-        return events.filter(pa.array(here))
 
-    def _misplace(self, topic: str, unit: str, record: Record, now: int) -> None:
+        by_offset = {record.offset: record for record in records}
+        for row in np.flatnonzero(~is_here).tolist():
+            record = by_offset[events["offset"][row].as_py()]
+            self._handle_misplaced(topic, record, events["unit_id"][row].as_py(), int(targets[row]), now)
+        return events.filter(pa.array(is_here))
+
+    def _handle_misplaced(self, topic: str, record: Record, unit: str, target: int, now: int) -> None:
+        if record.offset < self._backlog_ends[topic]:  # placed under the old partition count: no producer is at fault
+            self._copy(topic, record, target)
+            return
+
         partitioner = partitioner_of(unit.encode(), self.number, self._options.partitions)
         self.unsaved.misplaced[partitioner] += 1
-        headers, time = list(record.headers), record_time(record.timestamp)
-        if not self._options.reroute or any(name == ORIGIN_HEADER for name, _ in headers):
-            message = (
-                f"the key of unit {unit[:80]!r} was placed in partition {self.number} by {partitioner}; "
-                "set partitioner=murmur2_random in the producer"
-            )
-            self._refuse(topic, Refusal("misplaced", "placement", message, "[]", record), now)
+        is_copy = any(name == ORIGIN_HEADER for name, _ in record.headers)
+        if self._options.reroute and not is_copy:
+            self._copy(topic, record, target)
             return
+
+        message = (
+            f"the key of unit {unit[:80]!r} was placed in partition {self.number} by {partitioner}; "
+            "set partitioner=murmur2_random in the producer"
+        )
+        self._refuse(topic, Refusal("misplaced", "placement", message, "[]", record), now)
+
+    def _copy(self, topic: str, record: Record, target: int) -> None:
+        """Publish a record again in another partition of its topic."""
+        time = record_time(record.timestamp)
+        headers = list(record.headers)
         if not any(name == TIMESTAMP_HEADER for name, _ in headers):
             headers.append((TIMESTAMP_HEADER, format_time(time).encode()))
         headers.append((ORIGIN_HEADER, f"{topic}/{self.number}/{record.offset}".encode()))
-        target = int(murmur2_partition([unit], self._options.partitions)[0])
         self._send(OutgoingRecord(topic, target, record.key, record.value, headers, time // 1000))
-        self._note_refused(topic, record, "rerouted", "placement")
+
+        names = names_in(record, self.decoder.book)
+        self.unsaved.refused.append(RefusedRecord("rerouted", "placement", topic, record.offset, time, *names))
 
     def _refuse(self, topic: str, refusal: Refusal, now: int) -> None:
-        names = self._note_refused(topic, refusal.record, refusal.reason, refusal.stage)
-        self._send(self._options.dead_letters.refused(refusal, names, topic, self.number, now))
+        """Send the dead letter of a record, and note it for the table `refused`."""
+        record = refusal.record
+        time = record_time(record.timestamp)
+        names = names_in(record, self.decoder.book)
 
-    def _note_refused(self, topic: str, record: Record, reason: str, stage: str) -> RecordNames:
-        names, time = names_in(record, self.decoder.book), record_time(record.timestamp)
-        self.unsaved.refused.append(RefusedRecord(reason, stage, topic, record.offset, time, *names))
-        return names
+        cutoff = self.suppression.cutoff(names.unit)
+        if time <= cutoff.record_time or (names.event_time or LATEST) <= cutoff.event_time:
+            self._note_suppressed("forget", topic, [record.offset])
+            return
+        if cutoff != NOT_FORGOTTEN and names.event_time is None:  # it may be an old record, published again
+            names = names._replace(unit=None)
+
+        self.unsaved.refused.append(RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names))
+        self._send(self._options.dead_letters.refused(refusal, names, self._logs[topic], now))
+
+    def _note_suppressed(self, rule: str, topic: str, offsets: Sequence[int]) -> None:
+        self.unsaved.suppressed.setdefault(rule, {}).setdefault(topic, []).extend(offsets)
 
     def _note_versions(self, topic: str, events: pa.RecordBatch) -> None:
-        versions, offsets = events["contract_version"], events["offset"].to_numpy()
+        """Extend the range of offsets that each contract version has validated."""
+        versions = events["contract_version"]
+        offsets = events["offset"].to_numpy()
         for code, version in enumerate(versions.dictionary.to_pylist()):
-            used = offsets[versions.indices.to_numpy() == code]
-            if used.size:
+            validated = offsets[versions.indices.to_numpy() == code]
+            if validated.size:
                 spans = self.unsaved.versions.setdefault(version, {})
-                first, _ = spans.get(topic, (int(used[0]), 0))
-                spans[topic] = (first, int(used[-1]))
+                first = spans[topic][0] if topic in spans else int(validated[0])
+                spans[topic] = (first, int(validated[-1]))

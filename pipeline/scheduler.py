@@ -8,7 +8,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,6 +17,7 @@ from typing import Any, Final
 from contracts.durations import HOUR
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from contracts.times import format_time
+from pipeline.backlog import Backlog
 from pipeline.clock import Clock
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
 from pipeline.settings import Settings
@@ -37,6 +38,9 @@ BESIDE: Final = 8
 
 _CHORE_INTERVAL: Final = HOUR  # between looks for days that are too old, if no files are merged
 
+Chore = Callable[[Manifest], Manifest | None]
+"""Takes the newest manifest of a partition, and returns the next one if there was something to do."""
+
 
 @dataclass(slots=True)
 class Scheduler:
@@ -48,8 +52,11 @@ class Scheduler:
 
     settings: Settings
     checkpointer: Checkpointer
-    chores: Sequence[Callable[[Manifest], Manifest | None]]
-    """Delete old rows and merge small files; each returns the new manifest if it did something."""
+    expire: Chore
+    """Deletes rows that are too old."""
+    compact: Chore | None
+    """Merges small files."""
+    backlog: Backlog
     partitions: OwnedPartitions
     limits: BufferLimits
     cpu_lock: asyncio.Lock
@@ -72,7 +79,7 @@ class Scheduler:
             self._tasks.remove(task)
             task.result()
         for owned in [*self.partitions.owned.values()]:
-            work = self._due(owned)
+            work = self._next_work(owned)
             if work is not None:
                 owned.running = asyncio.ensure_future(self._run(owned, work))
                 self._tasks.add(owned.running)
@@ -80,15 +87,12 @@ class Scheduler:
     async def finish(self, closes: Closes) -> None:
         """Wait for running work, then make a last checkpoint of each partition that needs one.
 
-        If the storage fails now, it is not tried again.
+        A worker that closes windows now has reached the end of its input. It also applies retention, since it may be a
+        nightly job that never runs long enough for a chore. If the storage fails now, it is not tried again.
         """
         self._stopping = True
         await asyncio.gather(*self._tasks)
-        last = [
-            self._run(owned, self._checkpoint(owned, closes))
-            for owned in self.partitions.owned.values()
-            if closes != "nothing" or owned.partition.age(self.clock.mono())
-        ]
+        last = [self._run(owned, self._finish_partition(owned, closes)) for owned in self.partitions.owned.values()]
         for fault in await asyncio.gather(*last, return_exceptions=True):
             if fault is not None:
                 raise fault
@@ -100,29 +104,41 @@ class Scheduler:
         self._thread.shutdown()
         self._waiting.shutdown()
 
-    def _due(self, owned: OwnedPartition) -> Coroutine[Any, Any, None] | None:
-        partition, settings, mono = owned.partition, self.settings, self.clock.mono()
-        unsaved, watermark = partition.unsaved, partition.advance(mono)
+    def _next_work(self, owned: OwnedPartition) -> Coroutine[Any, Any, None] | None:
+        """Return the most important work that is due for a partition."""
+        mono = self.clock.mono()
+        watermark = owned.partition.advance(mono)
         if owned.running is not None:
             return None
-        if close_is_due(
-            owned.base,
-            watermark,
-            buffered=unsaved.rows,
-            waited=mono - owned.closed_at,
-            took=owned.close_took,
-            interval=settings.close_interval,
-            due_rows=settings.close_rows,
-            lateness=settings.allowed_lateness,
-        ):
+
+        if self._is_close_due(owned, watermark, mono):
             return self._checkpoint(owned, "due")
-        full = self.limits.buffer_is_full(unsaved.rows, unsaved.size, len(self.partitions.owned))
-        if full or unsaved.is_urgent or partition.age(mono) >= settings.checkpoint_interval:
+        if self._is_checkpoint_due(owned, mono):
             return self._checkpoint(owned, "nothing")
         if not self._busy_with_chores and mono >= max(owned.chores_at, self._chores_at):
             self._busy_with_chores = True
             return self._do_chores(owned)
         return None
+
+    def _is_close_due(self, owned: OwnedPartition, watermark: int | None, mono: int) -> bool:
+        if not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
+            return False
+        return close_is_due(
+            owned.base,
+            watermark,
+            buffered=owned.partition.unsaved.rows,
+            waited=mono - owned.closed_at,
+            took=owned.close_took,
+            interval=self.settings.close_interval,
+            due_rows=self.settings.close_rows,
+            lateness=self.settings.allowed_lateness,
+        )
+
+    def _is_checkpoint_due(self, owned: OwnedPartition, mono: int) -> bool:
+        unsaved = owned.partition.unsaved
+        is_full = self.limits.buffer_is_full(unsaved.rows, unsaved.size, len(self.partitions.owned))
+        is_old = owned.partition.age(mono) >= self.settings.checkpoint_interval
+        return is_full or is_old or unsaved.is_urgent
 
     async def _run(self, owned: OwnedPartition, work: Coroutine[Any, Any, None]) -> None:
         try:
@@ -135,28 +151,46 @@ class Scheduler:
         finally:
             owned.running = owned.unsaved = None
 
+    async def _finish_partition(self, owned: OwnedPartition, closes: Closes) -> None:
+        if closes == "nothing":
+            if owned.partition.age(self.clock.mono()):
+                await self._checkpoint(owned, closes)
+            return
+
+        # A worker that owns all partitions has made all copies of the backlog itself, and has read them.
+        owns_all = len(self.partitions.owned) == self.partitions.options.partitions
+        if not owns_all and not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
+            log.warning("partition %d: closing no windows, other workers still reroute records", owned.base.partition)
+            closes = "nothing"
+        await self._checkpoint(owned, closes)
+
+        while await self._do_chore(owned, self.expire):
+            pass
+
     async def _checkpoint(self, owned: OwnedPartition, closes: Closes) -> None:
+        """Freeze what a partition has read, write it to the lake, and report it."""
         began = self.clock.mono()
-        unsaved = owned.unsaved = owned.partition.freeze(began)
+        unsaved = owned.partition.freeze(began)
+        owned.unsaved = unsaved
         owned.partition.decoder = self.partitions.decoder
-        through = unsaved.watermark if closes == "due" else None
-        base, owned.base = owned.base, await self._written(owned, unsaved, closes)
+
+        previous = owned.base
+        owned.base = await self._write_checkpoint(owned, unsaved, closes)
         took = self.clock.mono() - began
-        self.metrics.committed(base, owned.base, unsaved, took / 1_000_000)
-        if through is not None:
-            owned.closed_at, owned.close_took = began + took, took
-        closed = "" if through is None else f", closed through {format_time(through)}"
-        log.info(
-            "partition %d: checkpoint %d, %d events read%s, %.1f s",
-            owned.partition.number,
-            owned.base.seq,
-            unsaved.rows,
-            ", closed all windows" if closes == "everything" else closed,
-            took / 1_000_000,
-        )
+
+        closed = ""
+        if closes == "everything":
+            closed = ", closed all windows"
+        elif closes == "due" and unsaved.watermark is not None:
+            closed = f", closed through {format_time(unsaved.watermark)}"
+            owned.closed_at = began + took
+            owned.close_took = took
+
+        self.metrics.committed(previous, owned.base, unsaved, took / 1_000_000)
+        _log_commit(owned.base, f"{unsaved.rows} events read{closed}", took)
         await self.partitions.report(owned, unsaved.next_offsets)
 
-    async def _written(self, owned: OwnedPartition, unsaved: Unsaved, closes: Closes) -> Manifest:
+    async def _write_checkpoint(self, owned: OwnedPartition, unsaved: Unsaved, closes: Closes) -> Manifest:
         """Write the checkpoint, in as many attempts as the storage needs."""
         checkpoint = partial(self.checkpointer.checkpoint, owned.base, unsaved, closes)
         in_parallel = closes == "nothing" and is_bucket(self.settings.lake)
@@ -182,12 +216,13 @@ class Scheduler:
 
     async def _do_chores(self, owned: OwnedPartition) -> None:
         """Delete old days or merge small files: one partition at a time, and in at most a tenth of the time."""
-        number, began = owned.partition.number, self.clock.mono()
+        number = owned.partition.number
+        began = self.clock.mono()
         owned.chores_at = began + (self.settings.compact_interval or _CHORE_INTERVAL)
-        manifest: Manifest | None = None
         try:
-            for chore in self.chores:
-                manifest = manifest or await asyncio.get_running_loop().run_in_executor(self._thread, chore, owned.base)
+            # In this order: what is too old need not be merged.
+            if await self._do_chore(owned, self.expire) or await self._do_chore(owned, self.compact):
+                owned.chores_at = 0  # there may be more
         except DamagedFile as error:
             log.error("partition %d: not compacted, trying again later: %s", number, error)  # noqa: TRY400
         except StorageUnavailable as error:  # soon, since queries may fail until all files are replaced
@@ -197,9 +232,25 @@ class Scheduler:
             took = self.clock.mono() - began
             self._busy_with_chores = False
             self._chores_at = began + (1 + PAUSE_FACTOR) * took
-        if manifest is not None:
-            owned.base = manifest
-            owned.chores_at = 0  # there may be more
-            old, new = len(manifest.replaced), len(manifest.unpublished())
-            done = f"{old} files became {new}" if new else f"rows that were too old are deleted, with {old} files"
-            log.info("partition %d: checkpoint %d, %s, %.1f s", number, manifest.seq, done, took / 1_000_000)
+
+    async def _do_chore(self, owned: OwnedPartition, chore: Chore | None) -> bool:
+        """Run one round of a chore; return whether it committed anything."""
+        if chore is None:
+            return False
+        began = self.clock.mono()
+        manifest = await asyncio.get_running_loop().run_in_executor(self._thread, chore, owned.base)
+        if manifest is None:
+            return False
+
+        owned.base = manifest
+        owned.partition.suppression.follow(manifest)
+        if new_files := len(manifest.unpublished()):
+            summary = f"{len(manifest.replaced)} files became {new_files}"
+        else:
+            summary = f"rows that were too old are deleted, with {len(manifest.replaced)} files"
+        _log_commit(manifest, summary, self.clock.mono() - began)
+        return True
+
+
+def _log_commit(manifest: Manifest, summary: str, took: int) -> None:
+    log.info("partition %d: checkpoint %d, %s, %.1f s", manifest.partition, manifest.seq, summary, took / 1_000_000)

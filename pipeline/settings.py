@@ -27,6 +27,7 @@ from contracts.durations import DAY, Duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.records import LONGEST_VALUE
+from pipeline.tokens import Tokens, TokenSource, tokens_for
 from signals.signal import SIGNALS_TOPIC
 from sinks.storage import is_bucket
 
@@ -239,6 +240,19 @@ class Settings(BaseModel):
         """Whether connections to the brokers are TLS."""
         return self.kafka_security_protocol in {"SSL", "SASL_SSL"}
 
+    def tokens(self) -> Tokens:
+        """Return the tokens for OAUTHBEARER, which all clients of this process share."""
+        source = TokenSource(
+            msk_region=self.kafka_msk_region,
+            command=self.kafka_token_command,
+            url=self.kafka_token_url,
+            scope=self.kafka_token_scope,
+            client_id=self.kafka_sasl_username or "",
+            client_secret=self.kafka_sasl_password.get_secret_value() if self.kafka_sasl_password else "",
+            extensions=self.kafka_token_extensions or "",
+        )
+        return tokens_for(source)
+
     def librdkafka(self) -> dict[str, Any]:
         """Return the connection settings for confluent-kafka, with passwords in clear text.
 
@@ -257,9 +271,7 @@ class Settings(BaseModel):
             "ssl.key.password": self.kafka_ssl_key_password and self.kafka_ssl_key_password.get_secret_value(),
         }
         if self.kafka_sasl_mechanism == "OAUTHBEARER":
-            from pipeline.read.connection import tokens_for  # noqa: PLC0415 - takes long to import
-
-            tokens = tokens_for(self)
+            tokens = self.tokens()
             tokens.current()  # its error names the cause; the client would wait 10 s and give none
             named |= {"sasl.username": None, "sasl.password": None, "oauth_cb": tokens.for_librdkafka}
         return {name: value for name, value in named.items() if value is not None}

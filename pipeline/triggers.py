@@ -61,6 +61,7 @@ def close_is_due(  # noqa: PLR0913 - everything the decision depends on
         return False
     if not buffered:  # then a close may have nothing to decide
         has_judged_all = all(topic.closed_offset >= topic.next_offset for topic in base.topics.values())
+        has_judged_all &= not any(segment.awaits_close for segment in base.segments)
         if not base.segments or (watermark == base.closed_through and has_judged_all):
             return False
     return waited >= interval or rows_due(base, watermark, lateness) >= due_rows

@@ -17,7 +17,8 @@ from sinks.formats.arrays import Coded
 from sinks.formats.segments import stored
 from sinks.storage import Storage
 
-_PLACES: Final = ["kind", "flag_key", "event_time", "variation", "topic", "offset"]
+_PLACES: Final = ["kind", "flag_key", "event_time", "variation", "topic", "offset", "origin_generation"]
+_NEWS: Final = ["flag_key", "topic", "offset", "origin_generation", *WATCHED]
 _PLACE: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
 
 MOST: Final = 5_000_000
@@ -80,11 +81,11 @@ class RecentEvents:
         for manifest in manifests:
             for segment in _segments([manifest], since):
                 first = {topic: self._next.get((manifest.partition, topic), 0) for topic in segment.offsets}
-                if all(last < first[topic] for topic, (_, last) in segment.offsets.items()):
+                has_carried = segment.has_carried and not self._next  # no more of these arrive after the first read
+                if not has_carried and all(last < first[topic] for topic, (_, last) in segment.offsets.items()):
                     continue
-                for events in self._events(segment, since, ["flag_key", "topic", "offset", *WATCHED]):
-                    unread = Coded.of(events["topic"]).numbers(first.__getitem__)
-                    parts.append(events.filter(pa.array(events["offset"].to_numpy() >= unread)))
+                for events in self._events(segment, since, _NEWS):
+                    parts.append(_unread(events, first) if self._next else events)
                     if sum(map(len, parts)) >= _AT_ONCE:
                         yield pa.concat_tables(parts).unify_dictionaries()
                         parts = []
@@ -135,6 +136,7 @@ class RecentEvents:
             for segment in _segments([manifest], since):
                 for events in self._events(segment, since, _PLACES):
                     meant = pc.less(events["event_time"], pa.scalar(until, TIMESTAMP))
+                    meant = pc.and_(meant, events["origin_generation"].is_null())
                     for name, value in wanted.items():
                         meant = pc.and_(meant, pc.equal(events[name], value)) if value else meant
                     found.append(events.filter(meant).select(_PLACE.names).cast(_PLACE))
@@ -149,6 +151,14 @@ class RecentEvents:
             recent = pc.greater_equal(events["event_time"], pa.scalar(since, TIMESTAMP))
             if pc.any(recent).as_py():
                 yield events.filter(recent)
+
+
+def _unread(events: pa.Table, first: Mapping[str, int]) -> pa.Table:
+    """Return this generation's events from the `first` offset of each topic on."""
+    unread = Coded.of(events["topic"]).numbers(lambda topic: first.get(topic, 0))
+    return events.filter(
+        pc.and_(pa.array(events["offset"].to_numpy() >= unread), events["origin_generation"].is_null())
+    )
 
 
 def _segments(manifests: Iterable[Manifest], since: int) -> list[SegmentRef]:

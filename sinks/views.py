@@ -47,7 +47,7 @@ TRIES: Final = 6
 PAUSE_S: Final = 0.5
 """Between two tries; files of a day are replaced within a second."""
 
-_LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+)/[\w.-]+\.parquet")
+_LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+|segments/\w+)/[\w.-]+\.(parquet|arrow)")
 
 _T = TypeVar("_T")
 
@@ -253,6 +253,7 @@ def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapsh
     elif snapshot.manifests:
         connection.from_arrow(range_table(storage, snapshot.manifests, "undelivered")).insert_into("source.undelivered")
         connection.from_arrow(range_table(storage, snapshot.manifests, "removed")).insert_into("source.removed")
+        connection.from_arrow(range_table(storage, snapshot.manifests, "lost")).insert_into("source.lost")
 
 
 def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot, unit_events: str | None) -> None:
@@ -314,6 +315,10 @@ def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage:
 
     # No event below it is open, so that a look for decided ones need not read older files.
     offsets = [first for _, segment in snapshot.segments for first, _ in segment.offsets.values()]
+    if any(segment.has_carried for _, segment in snapshot.segments):
+        offsets.append(0)
+    generation = max((manifest.generation for manifest in snapshot.manifests), default=1)
+    connection.execute(f"SET VARIABLE generation = {generation}")
     connection.execute(f"SET VARIABLE first_live_offset = {min(offsets, default=2**62)}::BIGINT")
 
 

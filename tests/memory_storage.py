@@ -45,6 +45,10 @@ class MemoryStorage:
             self._files.setdefault(name, bytes(data))
             return created
 
+    def replace(self, name: str, data: bytes) -> None:
+        with self._calling("replace", name):
+            self._files[name] = bytes(data)
+
     @contextmanager
     def write(self, name: str) -> Iterator[Sink]:
         with self._calling("write", name):

@@ -1,33 +1,31 @@
 """`evidence dlq` on the command line: counts dead letters, shows one, publishes their records again, dismisses them."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
-from typing import TYPE_CHECKING, Annotated, Final
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Annotated, Final
 from uuid import uuid4
 
 import typer
 from rich.table import Table
 
-from cli.console import Exit, JsonOption, print_table, say, shown_progress
+from cli.console import Exit, JsonOption, confirm, print_table, say, shown_progress
 from cli.dlq import output
-from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
+from contracts.text import safe
 from operations.dead_letters.corrections import Correction
-from operations.dead_letters.decisions import ReplayJudge
-from operations.dead_letters.reading import Filter, parse_moment, read_letters
-from operations.dead_letters.replay import ReplayLedger, find_replayed, publish_again
+from operations.dead_letters.reading import Filter, former_topics, parse_moment, read_letters
+from operations.dead_letters.replay import ReplayLedger, find_replayed
+from operations.dead_letters.session import OldValues, Replay
 from pipeline.clock import Clock
 from pipeline.flags_in_use import known_flags
 from pipeline.read.topic_reader import KafkaReader, TopicReader
 from pipeline.read.topics import offsets_since
 from pipeline.settings import Settings, load
-from pipeline.write.producer import Outbox
 from sinks.storage import open_storage
-
-if TYPE_CHECKING:
-    from contracts.columns import Kind
 
 dlq_app = typer.Typer(
     help="See which records were refused and why, correct them, and publish them again.",
@@ -62,10 +60,12 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     ledger = ReplayLedger(open_storage(settings.lake), "")
     settled = ledger.sent(lambda _: set(), settle=False) | ledger.dismissed
     reader = KafkaReader(settings)
-    letters = _letters(settings, reader, settings.topics, chosen)
-    groups = output.count_letters((letter for letter in letters if letter.origin not in settled), now)
+    letters = (letter for letter in _letters(settings, reader, chosen) if letter.origin not in settled)
+    groups = output.count_letters(letters, now)
     table = output.groups_table(groups, now) if groups else None
     _show(as_json, output.groups_json(groups), table, "no dead letters" if chosen == Filter() else _NO_MATCH)
+    if not as_json and any(group.reason == "late" for group in groups):
+        say("\nLate records need no replay: readouts count them.")
 
 
 @dlq_app.command("show")
@@ -76,9 +76,8 @@ def show(
     """Show one dead letter: what is wrong with each field, headers and value."""
     chosen = Filter(origins=(at,))
     settings = load()
-    topics = [topic for topic in settings.topics if at.startswith(f"{topic}/")]
     reader = KafkaReader(settings)
-    letter = next(_letters(settings, reader, topics, chosen), None)
+    letter = next(_letters(settings, reader, chosen), None)
     if letter is None:
         raise EvidenceError(f"there is no dead letter of {at}; list them with: evidence dlq ls")
     _show(as_json, output.letter_json(letter), output.letter_table(letter))
@@ -91,6 +90,9 @@ def replay(  # noqa: PLR0913, PLR0917
     at: At = None,
     since: Since = None,
     until: Until = None,
+    variation: Annotated[
+        list[str] | None, typer.Option("--variation", help="Only records that name this variation; repeatable.")
+    ] = None,
     assignments: Annotated[
         list[str] | None,
         typer.Option(
@@ -106,31 +108,33 @@ def replay(  # noqa: PLR0913, PLR0917
 ) -> None:
     """Publish the records of dead letters again, each once; run it again if it was stopped.
 
-    Sends only what is valid now, and nothing that a fact contains. Exits 4 if records are left that need a fix first.
+    Sends only what is valid now, and nothing that the lake has or has deleted. Late records count without a replay.
+    Exits 4 if records are left that need a fix first.
     """
-    chosen = _filter(reason, flag, at, since, until)
+    chosen = replace(_filter(reason, flag, at, since, until), variations=variation or ())
     settings = load()
     contracts = known_flags(settings.flags, open_storage(settings.lake)).usable()
     correction = Correction.parse(assignments or (), shift, contracts)
-    kinds: Mapping[str, Kind] = dict(zip(settings.topics, KINDS, strict=True))
-    ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
-    with ExitStack() as stack:
-        reader = KafkaReader(settings)
-        ends = {topic: {number: span.end for number, span in reader.spans(topic).items()} for topic in settings.topics}
-        judge = ReplayJudge(settings, contracts, len(ends[settings.exposures_topic]), correction)
-        sent = ledger.sent(lambda since: find_replayed(reader, since), settle=not dry_run)
-        post = None if dry_run else stack.enter_context(closing(Outbox(settings.librdkafka())))
-        letters = (
-            correction.applied(letter, kinds[letter.topic])
-            for letter in _letters(settings, reader, settings.topics, chosen)
-            if letter.origin not in ledger.dismissed
-        )
-        changed = correction.as_json()
-        summary = publish_again(
-            letters, judge.decide, ledger, sent, post=post, ends=ends, changed=changed, clock=Clock().now
-        )
+    reader = KafkaReader(settings)
+    session = Replay(settings, reader, partial(_letters, settings, reader, chosen), correction)
+
+    old_values: OldValues = {}
+    if dry_run or correction.fields:
+        summary, old_values = session.preview()
+    if old_values and not as_json:
+        print_table(output.old_values_table(old_values, correction.fields))
+        say("")
+    warnings = output.merge_warnings(old_values, correction.fields)
+    for warning in warnings:
+        typer.echo(f"warning: {safe(warning)}", err=True)
+
+    if not dry_run:
+        if warnings and sys.stdin.isatty() and sys.stderr.isatty():
+            confirm("Send them anyway?", "choose fewer letters")
+        summary = session.send()
     table = summary.as_table(dry_run=dry_run) if summary.letters else None
-    _show(as_json, summary.as_json(dry_run=dry_run), table, _NO_MATCH)
+    overwritten = {"old_values": output.old_values_json(old_values), "warnings": warnings} if correction.fields else {}
+    _show(as_json, summary.as_json(dry_run=dry_run) | overwritten, table, _NO_MATCH)
     if summary.is_left:
         raise typer.Exit(Exit.PARTLY)
 
@@ -153,7 +157,7 @@ def dismiss(  # noqa: PLR0913, PLR0917
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
     sent = ledger.sent(lambda since: find_replayed(reader, since), settle=not dry_run)
-    found = {letter.origin for letter in _letters(settings, reader, settings.topics, chosen)}
+    found = {letter.origin for letter in _letters(settings, reader, chosen)}
     letters = found & ledger.dismissed if undo else found - sent - ledger.dismissed
     if letters and not dry_run:
         ledger.dismiss(letters, Clock().now(), undo=undo)
@@ -186,9 +190,10 @@ def _filter(
     return Filter(reasons or (), flags or (), at or (), parse_moment(since, now), parse_moment(until, now))
 
 
-def _letters(settings: Settings, reader: TopicReader, topics: Sequence[str], chosen: Filter) -> Iterator[DeadLetter]:
+def _letters(settings: Settings, reader: TopicReader, chosen: Filter) -> Iterator[DeadLetter]:
+    former = [*former_topics(settings)]
     starts = None
     if chosen.since is not None:  # letters are sent when a record is refused
-        starts = offsets_since(settings, [topic + DLQ_SUFFIX for topic in topics], chosen.since)
+        starts = offsets_since(settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, chosen.since)
     with shown_progress("letters") as progress:
-        yield from read_letters(reader, topics, chosen, starts, progress)
+        yield from read_letters(reader, settings.topics, chosen, starts, progress, former=former)

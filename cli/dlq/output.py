@@ -14,11 +14,13 @@ from contracts.durations import MINUTE
 from contracts.text import elapsed, safe, safe_bytes, shortened
 from contracts.times import format_time
 from operations.dead_letters.replay import LedgerAction, LedgerEntry
+from operations.dead_letters.session import OldValues
 
 SHOWN_CHARACTERS: Final = 4_000
 """Of a value, key or header; `--json` has all of it."""
 
 _MOST_GROUPS: Final = 1_000  # records can hold any number of names; further ones are counted together
+_MOST_VALUES: Final = 10  # old values of a field
 _OTHERS: Final = "(others)"
 _DONE: Final[Mapping[LedgerAction, str]] = {"replay": "replayed", "dismiss": "dismissed", "restore": "listed again"}
 _REASON: Final = max(map(len, REASONS))  # characters
@@ -140,6 +142,40 @@ def letter_json(letter: DeadLetter) -> dict[str, Any]:
         "value": _value(letter.value),
         "headers": [[name, _value(value)] for name, value in letter.original_headers],
     }
+
+
+def old_values_table(old_values: OldValues, fields: Mapping[str, str]) -> Table:
+    """Return a line for each value that `--set` overwrites, the most frequent first."""
+    table = Table(box=None, pad_edge=False, header_style="dim", padding=(0, 2, 0, 0))
+    table.add_column("letters", justify="right")
+    for title in ("field", "old value", "new value"):
+        table.add_column(title)
+    for name, counts in old_values.items():
+        rows = counts.most_common(_MOST_VALUES)
+        if len(counts) > len(rows):
+            rows.append((_OTHERS, counts.total() - sum(count for _, count in rows)))
+        for value, count in rows:
+            cells = (name, "(absent)" if value == "null" else value, fields[name] or "(absent)")
+            table.add_row(f"{count:,}", *(Text(safe(shortened(cell, 60))) for cell in cells))
+    return table
+
+
+def old_values_json(old_values: OldValues) -> list[dict[str, Any]]:
+    return [
+        {"field": name, "value": msgspec.json.decode(value), "letters": count}
+        for name, counts in old_values.items()
+        for value, count in counts.most_common(_MOST_GROUPS)
+    ]
+
+
+def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str]:
+    """Return a sentence for each field in which `--set` would turn different values into one."""
+    return [
+        f"--set {name}={fields[name]} merges {len(counts):,} different values into one; "
+        "to keep them apart, choose fewer letters with --variation, --flag or --at"
+        for name, counts in old_values.items()
+        if len(counts) > 1 and fields[name]
+    ]
 
 
 def history_table(entries: Iterable[LedgerEntry]) -> Table:

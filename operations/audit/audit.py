@@ -12,8 +12,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+import pyarrow as pa
+
 from contracts.errors import ContractError, LakeError, SettingsError
 from contracts.flags import Contract, load_contract
+from operations.audit.generations import audit_earlier_generations, restrict_to_current
 from operations.audit.lake_files import FilesMoved, find_foreign_files, store_files
 from operations.audit.offsets import SCHEMAS, VIEWS, ReroutedRecords, compare_offsets, compare_totals
 from operations.audit.report import CHECKS_OF_TOPICS, CHECKS_OF_UNITS, Report
@@ -21,7 +24,7 @@ from operations.audit.scratch import Scratch
 from operations.audit.topics import Topics
 from operations.audit.units import PastCloses, compare_units
 from operations.memory import without_collector
-from sinks.committing.archives import closes, ranges, table_files
+from sinks.committing.archives import WITHOUT_ROWS, closes, ranges, table_files
 from sinks.committing.lineage import Lineage, lineages, read_lake
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
@@ -55,7 +58,7 @@ def audit(
         raise SettingsError(f"the lake has no partition {unknown[0]}; it has: {', '.join(map(str, chains)) or 'none'}")
     with without_collector(), closing(Scratch(ReroutedRecords.SCHEMAS, scratch)) as rows:
         copies = ReroutedRecords(rows)
-        one = _Audit(storage, topics, copies, progress, scratch)
+        one = _Audit(storage, topics, copies, progress, scratch, audit_earlier_generations(storage, report, scratch))
         for partition in report.partitions:
             report = one.with_partition(chains[partition], report)
         if partitions is None:
@@ -78,6 +81,8 @@ class _Audit:
     copies: ReroutedRecords
     progress: Callable[[int, int], None]
     scratch: Path | None
+    earlier_units: pa.Table | None
+    """Units with records of earlier generations; None if they are unknown."""
     files: dict[int, tuple[int, set[str]]] = field(default_factory=dict)
     """By partition: the number of the manifest that was audited, and the table files that it names."""
     done: int = 0
@@ -105,6 +110,9 @@ class _Audit:
             return
         if manifest is None:
             return
+        if not manifest.topics:  # not in use
+            self.files[manifest.partition] = manifest.seq, set()
+            return
         report.count("manifests", "manifests")
         if manifest.lake_id != report.lake_id:
             report.wrong("manifests", "of another lake", f"{lineage.name(manifest.seq)} is of {manifest.lake_id}")
@@ -116,16 +124,19 @@ class _Audit:
         try:
             files = [*table_files(self.storage, manifest)]
             past = [*closes(self.storage, manifest)]
-            rows.add_table("undelivered", ranges(self.storage, manifest, "undelivered"))
-            rows.add_table("removed", ranges(self.storage, manifest, "removed"))
+            for holds in WITHOUT_ROWS:
+                rows.add_table(holds, ranges(self.storage, manifest, holds))
         except (LakeError, FileNotFoundError) as error:
             report.wrong("files", "damaged", str(error))
             report.undone(f"an archive of partition {partition} is damaged", *_CHECKS)
             return
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
         rows.add("topics", [(each.name, each.first_offset, each.next_offset, each.closed_offset) for each in topics])
-        rows.add("horizons", [(flag, horizon.decided_through) for flag, horizon in manifest.horizons.items()])
-        for horizon in manifest.horizons.values():
+        if self.earlier_units is not None:
+            rows.add_table("earlier_units", self.earlier_units)
+        report.gaps += manifest.gaps
+        for flag, horizon in manifest.horizons.items():
+            rows.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
             report.kept("events", horizon.events_since)
             report.kept("facts", horizon.facts_since)
         store_files(self.storage, manifest, files, rows, report)
@@ -136,13 +147,16 @@ class _Audit:
             starts = self.topics.store(manifest, contracts, rows, self.copies, self._advance, report)
         rows.define(VIEWS)
         compare_totals(rows, manifest, report)
+        restrict_to_current(rows, manifest)
         compare_offsets("account", rows, partition, report)
         if starts is None:
             return
         for check in ("input", "refused", "unit events", "dead letters"):
             compare_offsets(check, rows, partition, report)
         self.copies.expect(manifest, rows)
-        if len(contracts) == len(manifest.contracts):
+        if self.earlier_units is None:
+            report.undone("files of earlier generations cannot be read", *CHECKS_OF_UNITS)
+        elif len(contracts) == len(manifest.contracts):
             compare_units(rows, partition, PastCloses(manifest, past, contracts), starts, report)
         else:
             report.undone(f"contracts of partition {partition} are missing", *CHECKS_OF_UNITS)

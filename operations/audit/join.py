@@ -62,15 +62,28 @@ class MetricWindow:
     is_closed: bool = False
 
 
-def closes_of(closes: Sequence[manifest.Close], windows: Sequence[tuple[int, int]]) -> list[FlagClose]:
+class Start(NamedTuple):
+    """How far earlier generations had come with a flag."""
+
+    closed_through: int
+    decided_through: int
+    strict_through: int
+
+
+_FIRST_GENERATION: Final = Start(_LONG_AGO, _LONG_AGO, 0)
+
+
+def closes_of(
+    closes: Sequence[manifest.Close], windows: Sequence[tuple[int, int]], start: Start = _FIRST_GENERATION
+) -> list[FlagClose]:
     """Return the closes of a partition as they concern one flag.
 
     `windows` has, for each contract version of the flag, which close was the first to see an event of it, and its
     longest metric window.
     """
     found = []
-    watermark = highest = decided_through = _LONG_AGO
-    strict_through = 0
+    watermark, decided_through, strict_through = start
+    highest = _LONG_AGO
     finals = [number for number, close in enumerate(closes) if close.everything]
     for number, close in enumerate(closes):
         reach = max((longest for first, longest in windows if first <= number), default=0)

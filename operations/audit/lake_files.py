@@ -19,7 +19,7 @@ from sinks.formats.segments import RESIDUE, SEGMENT, stored
 from sinks.formats.tables import TABLES
 from sinks.storage import Storage, StoredFile
 
-_TABLE_FILE: Final = re.compile(r"tables/\w+/dt=\d{4}-\d\d-\d\d/p(\d{5,})-(\d{12})-[0-9a-f]+(\.\d+)?\.parquet")
+_TABLE_FILE: Final = re.compile(r"tables/\w+/dt=\d{4}-\d\d-\d\d/p(\d{5,})-(\d{12})-[0-9a-f]+(\.e?\d+)*\.parquet")
 
 
 class FilesMoved(Exception):
@@ -79,12 +79,13 @@ def find_foreign_files(
     `tables` were listed before the manifests were read. `manifests` has the number of each partition's manifest and the
     files that it names; later files are not judged, nor are those of the partitions `others`.
     """
+    named = {name for _, files in manifests.values() for name in files}  # a partition may inherit another's files
     for name in tables:
         if "/_delta_log/" in name:  # of `evidence export delta`
             continue
         report.count("foreign files", "table files")
         match = _TABLE_FILE.fullmatch(name)
         partition, seq = (int(match[1]), int(match[2])) if match else (-1, 0)
-        newest, named = manifests.get(partition, (seq, frozenset()))
+        newest, _ = manifests.get(partition, (seq, frozenset()))
         if partition not in others and seq <= newest and name not in named and storage.exists(name):
             report.wrong("foreign files", "in a table", name)

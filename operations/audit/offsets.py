@@ -21,7 +21,7 @@ VIEWS: Final = (files("operations.audit") / "offsets.sql").read_text(encoding="u
 """The views that the checks read, in SQL."""
 
 _TEXT, _NUMBER = pa.string(), pa.int64()
-_RANGES: Final = pa.schema({"topic": _TEXT, "first_offset": _NUMBER, "next_offset": _NUMBER})
+_RANGES: Final = pa.schema({"topic": _TEXT, "first_offset": _NUMBER, "next_offset": _NUMBER, "generation": _NUMBER})
 _RECORD: Final = {"topic": _TEXT, "offset": _NUMBER, "reason": _TEXT, "digest": _NUMBER}
 
 SCHEMAS: Final = {
@@ -31,7 +31,11 @@ SCHEMAS: Final = {
     "starts": pa.schema({"topic": _TEXT, "start_offset": _NUMBER, "has_letters": pa.bool_()}),
     "undelivered": _RANGES,
     "removed": _RANGES,
-    "horizons": pa.schema({"flag_key": _TEXT, "decided_through": _NUMBER}),
+    "lost": _RANGES,
+    "earlier_units": pa.schema({"flag_key": _TEXT, "unit_id": _TEXT}),
+    "horizons": pa.schema(
+        {"flag_key": _TEXT} | dict.fromkeys(("decided_through", "events_since", "longest_window"), _NUMBER)
+    ),
     "records": pa.schema([utf8(EVENT).field(each.name) for each in fields(AuditedEvent)]),
     "unit_records": pa.schema([utf8(EVENT).field(name) for name in UNIT_EVENTS.names if name in EVENT.names]),
     "read": pa.schema(_RECORD | {"has_other_form": pa.bool_()}),

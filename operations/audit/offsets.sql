@@ -5,20 +5,23 @@
 -- the manifest; read has every record of the topics, with the reason to refuse it, unit_records those that name their
 -- unit alone, and letters the dead letters.
 
+-- A row is a range of offsets whose rows were removed on purpose, or are a recorded loss.
+CREATE VIEW gone AS FROM removed UNION ALL FROM lost;
+
 -- A row is a range of offsets whose records have a fate, or whose rows were removed, or that have no record.
 CREATE VIEW fates AS
 SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM events
 UNION ALL SELECT topic, "offset", "offset" + 1 FROM unjoined
 UNION ALL SELECT topic, "offset", "offset" + 1 FROM refused
 UNION ALL SELECT topic, "offset", "offset" + 1 FROM unit_events
-UNION ALL SELECT topic, first_offset, next_offset FROM removed
+UNION ALL SELECT topic, first_offset, next_offset FROM gone
 UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
 
--- A row is a record whose rows were removed on purpose.
+-- A row is a record whose rows are gone.
 CREATE MACRO removed_from(records) AS TABLE
 SELECT records.*
 FROM query_table(records) AS records
-    ASOF JOIN removed ON records.topic = removed.topic AND records."offset" >= removed.first_offset
+    ASOF JOIN gone AS removed ON records.topic = removed.topic AND records."offset" >= removed.first_offset
 WHERE records."offset" < removed.next_offset;
 
 -- Facts of a forgotten unit may stay under another ID; see sinks/maintenance/forgetting.py.
@@ -27,10 +30,24 @@ CREATE MACRO is_renamed(unit_id) AS starts_with(unit_id, 'forgotten-') AND lengt
 CREATE VIEW renamed AS
 SELECT topic, "offset" FROM events WHERE is_renamed(unit_id)
 UNION ALL SELECT topic, "offset" FROM unjoined WHERE is_renamed(unit_id)
-UNION ALL SELECT topic, "offset" FROM unit_events WHERE is_renamed(unit_id);
+UNION ALL SELECT topic, "offset" FROM unit_events
+WHERE is_renamed(unit_id) OR regexp_matches(concat(event_id, attributes::VARCHAR, "values"::VARCHAR), 'forgotten-[0-9a-f]{32}');
 
--- A row is a unit of which rows were removed or renamed, so that its other rows do not follow from the topics.
+-- A row is a unit of which rows were removed, renamed or read in an earlier generation, so that its other rows do not
+-- follow from the topics.
 CREATE VIEW removed_units AS
+FROM earlier_units
+UNION
+-- Retention has deleted the events of these facts, and the topics may not have them either.
+SELECT flag_key, unit_id FROM facts JOIN horizons USING (flag_key) WHERE epoch_us(window_start) < events_since
+UNION
+-- The reason of these may depend on a window of which nothing is left.
+SELECT flag_key, unit_id FROM unjoined JOIN horizons USING (flag_key)
+WHERE events_since > 0 AND reason <> 'duplicate' AND epoch_us(event_time) < events_since + 2 * longest_window
+UNION
+SELECT flag_key, unit_id FROM facts JOIN horizons USING (flag_key)
+WHERE events_since > 0 AND list_contains(flags, 'crossover') AND epoch_us(window_start) < events_since + longest_window
+UNION
 SELECT flag_key, unit_id FROM removed_from('records')
 UNION
 SELECT flag_key, unit_id FROM records SEMI JOIN renamed USING (topic, "offset")
@@ -182,5 +199,6 @@ UNION ALL SELECT 'joined', count(*) FROM events
 UNION ALL SELECT 'by_unit', count(*) FROM unit_events
 UNION ALL SELECT 'undelivered', coalesce(sum(next_offset - first_offset), 0) FROM undelivered
 UNION ALL SELECT 'removed', coalesce(sum(next_offset - first_offset), 0) FROM removed
+UNION ALL SELECT 'lost', coalesce(sum(next_offset - first_offset), 0) FROM lost
 UNION ALL SELECT 'unjoined.' || reason, count(*) FROM unjoined GROUP BY reason
 UNION ALL SELECT 'refused.' || reason, count(*) FROM refused GROUP BY reason;

@@ -6,14 +6,16 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from contracts.times import format_time
+from sinks.committing.manifest import Gap
 from sinks.storage import WAY_OUT
 
 _DEFECT: Final = "report this output as a defect; a new lake that reads the topics again has the right rows"
+_LOST_FILE: Final = f"{WAY_OUT}; for a file in segments/, evidence topics adopt records the loss and continues"
 
 CHECKS: Final = {
     "manifests": ("Every manifest can be read and belongs to this lake.", WAY_OUT),
     "contracts": ("The lake has the text of every contract version in use.", WAY_OUT),
-    "files": ("Every file that a manifest names is there, as it was written.", WAY_OUT),
+    "files": ("Every file that a manifest names is there, as it was written.", _LOST_FILE),
     "foreign files": ("The tables hold no file that no manifest names.", "move it elsewhere: queries read it"),
     "account": ("Every offset that was read has one fate, or waits for it in a segment.", _DEFECT),
     "totals": ("The tables have as many rows as the manifest counts.", _DEFECT),
@@ -81,6 +83,7 @@ class Report:
         self.partitions: list[int] = []
         self.kept_since: dict[str, int] = {}
         """From when on there are events and facts, in µs, if older ones were deleted because of their age."""
+        self.gaps = list[Gap]()
         self._checks = {name: Check(name) for name in CHECKS}
 
     @property
@@ -121,15 +124,19 @@ class Report:
         yield from dict.fromkeys(f"not done: {why}" for check in self.checks for why in check.undone)
         for table, since in self.kept_since.items():
             yield f"deleted because of their age: {table} of windows that began before {format_time(since)[:10]}"
+        for gap in self.gaps:
+            records = "unknown" if gap.records is None else f"{gap.records:,}"
+            place = f"{gap.topic} [{gap.partition}] of generation {gap.generation}, from offset {gap.first_offset}"
+            yield f"recorded gap ({gap.reason}): {place}; records lost: {records}"
         if wrong := [check.name for check in self.checks if check.wrong]:
             yield f"verdict: wrong: {', '.join(wrong)}"
         elif undone := [check.name for check in self.checks if check.undone]:
             yield f"verdict: nothing wrong; not fully checked: {', '.join(undone)}"
         else:
-            yield "verdict: the lake matches its input"
+            yield "verdict: the lake matches its input" + (", except for the recorded gaps" if self.gaps else "")
 
     def as_json(self) -> dict[str, Any]:
         checks = [check.as_json() for check in self.checks]
         kept_since = {table: format_time(since) for table, since in self.kept_since.items()}
         about = {"lake_id": self.lake_id, "partitions": self.partitions, "clean": self.clean}
-        return {**about, "kept_since": kept_since, "checks": checks}
+        return {**about, "kept_since": kept_since, "gaps": [*map(dict, self.gaps)], "checks": checks}

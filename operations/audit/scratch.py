@@ -25,6 +25,7 @@ class Scratch:
         self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent)
         self._directory = Path(self._temporary.name)
         self._files = 0
+        self._queries: dict[str, str] = {}
         self._database = duckdb.connect(config={"memory_limit": _MEMORY_LIMIT, "temp_directory": self._temporary.name})
         self._writers = {table: self._writer(table, schema) for table, schema in schemas.items()}
 
@@ -61,6 +62,11 @@ class Scratch:
             rows = selected(writer.schema, version_1.MISSING.get(table, {}))
             query = f"SELECT {rows} FROM {parquet_rows(files, writer.schema)}"  # noqa: S608 - names from above
             self._database.execute(f"CREATE OR REPLACE VIEW {table} AS {query}")
+            self._queries[table] = query
+
+    def restrict(self, table: str, condition: str) -> None:
+        """Hide the rows of a finished table that do not meet a condition in SQL."""
+        self._database.execute(f"CREATE OR REPLACE VIEW {table} AS FROM ({self._queries[table]}) WHERE {condition}")
 
     def rows(self, sql: str) -> list[tuple[Any, ...]]:
         """Return the rows of a query, few enough for memory."""

@@ -23,7 +23,7 @@ from operations.audit.report import CHECKS_OF_TOPICS, Report
 from operations.audit.scratch import Scratch
 from pipeline.decode.decoder import Decoder
 from pipeline.read.topic_reader import OffsetSpan, TopicReader
-from sinks.committing.manifest import Manifest, TopicState
+from sinks.committing.manifest import Log, Manifest, TopicState
 
 _ANY_SIZE: Final = 2**62  # bytes; what is too large or too early depends on the worker's settings and clock
 _CHECKS_OF_RECORDS: Final = [check for check in CHECKS_OF_TOPICS if check != "dead letters"]
@@ -71,7 +71,7 @@ class Topics:
                     rows.add("read", read)
                     copies.find(records)
                     progress(len(records))
-                has_letters = self._store_letters(topic.name, partition, rows, report)
+                has_letters = self._store_letters(manifest.log(topic.name), rows, report)
                 rows.add("starts", [(topic.name, start, has_letters)])
         except OffsetsLost as error:
             report.undone(str(error), *CHECKS_OF_TOPICS)
@@ -89,8 +89,9 @@ class Topics:
         first = max(topic.first_offset, held.first, self.starts.get((topic.name, partition), 0))
         return min(first, topic.next_offset)
 
-    def _store_letters(self, topic: str, partition: int, rows: Scratch, report: Report) -> bool:
+    def _store_letters(self, log: Log, rows: Scratch, report: Report) -> bool:
         """Read the dead letters of a partition; return whether their topic still holds all of them."""
+        _, topic, partition = log
         name = topic + DLQ_SUFFIX
         if self.reader.topic_id(name) is None:
             report.undone(f"topic {name} does not exist", "dead letters")
@@ -101,7 +102,9 @@ class Topics:
             found = [
                 (topic, letter.offset, letter.reason, None if letter.cut else digest)
                 for letter, digest in letters
-                if letter is not None and (letter.topic, letter.partition) == (topic, partition)
+                if letter is not None
+                and letter.generation == log.generation
+                and (letter.topic, letter.partition) == (topic, partition)
             ]
             rows.add("letters", found)
         if held.first > 0:
@@ -155,7 +158,7 @@ class RecordReader:
             is_here = murmur2_partition(events["unit_id"].combine_chunks(), self._topic.partitions) == self._partition
             copies = {record.offset for record in records if any(name == ORIGIN_HEADER for name, _ in record.headers)}
             for offset in events["offset"].filter(pa.array(~is_here)).to_pylist():
-                refused[offset] = "misplaced" if offset in copies else "rerouted"
+                refused[offset] = "misplaced" if offset in copies and offset >= self._topic.backlog_end else "rerouted"
             events = events.filter(pa.array(is_here))
         return events, refused, other_forms, unit_events
 

@@ -1,6 +1,7 @@
 """Unit by unit: the rows that the join computes from the topics, compared with those that the lake holds."""
 
 import math
+import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
@@ -13,11 +14,11 @@ import pyarrow as pa
 from contracts.fates import MARKS
 from contracts.flags import Contract
 from contracts.times import format_time
-from operations.audit.join import FlagClose, closes_of, join
+from operations.audit.join import FlagClose, Start, closes_of, join
 from operations.audit.report import Report
 from operations.audit.rows import AuditedEvent, TableRow
 from operations.audit.scratch import Scratch
-from sinks.committing.manifest import Close, Manifest
+from sinks.committing.manifest import Close, Horizon, Manifest
 
 _PLACE: Final = itemgetter("topic", "offset")
 _KEYS: Final = {
@@ -32,8 +33,11 @@ _QUERIES: Final = {
     "records": 'FROM records ANTI JOIN refused USING (topic, "offset")',
     "segments": 'SELECT topic, "offset", flag_key, unit_id, contract_version FROM segments',
     "removed_units": "FROM removed_units",
-    **{table: f"FROM {table}" for table in _KEYS},
+    "facts": "FROM facts",
+    "events": "SELECT * EXCLUDE (generation) FROM events",
+    "unjoined": "SELECT * EXCLUDE (generation) FROM unjoined",
 }
+_PSEUDONYM: Final = re.compile(r"forgotten-[0-9a-f]{32}")  # replaces a forgotten ID in the rows of other units
 _ROUNDING: Final = 1e-9  # sums in another order differ in their last digits
 _LONGEST: Final = 80  # characters of a value in an example
 
@@ -62,10 +66,15 @@ class PastCloses:
         """Return the closes as they concern the flag."""
         windows = []
         for version, use in self._manifest.contracts.items():
-            if use.flag_key == flag_key:
+            if use.flag_key == flag_key and use.offsets:
                 first = min(self.arrival(topic, first) for topic, (first, _) in use.offsets.items())
                 windows.append((first, self.contracts[version].window_us))
-        return closes_of(self._closes, windows)
+        inherited = self._manifest.inherited
+        if inherited is None:
+            return closes_of(self._closes, windows)
+        horizon = inherited.horizons.get(flag_key, Horizon(longest_window=0))
+        start = Start(inherited.closed_through or 0, horizon.decided_through, self._manifest.strict_through)
+        return closes_of(self._closes, [(0, horizon.longest_window), *windows], start)
 
     def arrivals(
         self, events: Iterable[AuditedEvent], named: Mapping[tuple[str, int], str]
@@ -201,7 +210,7 @@ def _differences(row: TableRow, right: TableRow) -> Iterator[str]:
             )
         else:
             is_right = found == expected
-        if not is_right:
+        if not is_right and not _PSEUDONYM.search(repr(found)):
             yield f"{name} is {_short(found)}, should be {_short(expected)}"
 
 

@@ -59,16 +59,13 @@ class Correction:
 
     def applied(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
         """Return the letter with a corrected record, out of its envelope; the same if it holds no JSON object."""
-        if not self or letter.value is None or letter.cut is not None:
+        opened = self._open(letter, kind)
+        if opened is None:
             return letter
-        event, envelope = None, None
-        with suppress(Broken, ValueError):
-            envelope = open_envelope(kind, letter.value, letter.original_headers, self.book)
-            event = from_json(letter.value if envelope is None else envelope.text)
-        if not isinstance(event, dict):
-            return letter
-        envelope = envelope or Opened(b"")
-        event |= {} if event.get("eventId") or envelope.event_id is None else {"eventId": envelope.event_id}
+        event, envelope = opened
+        if envelope.event_id is not None and not standardized(kind, event)[0].get("eventId"):
+            event["eventId"] = envelope.event_id
+        event = {name: value for name, value in event.items() if not self._is_other_spelling(kind, name, value)}
         event |= self.fields
         if self.shift or envelope.time is not None:
             event["timestamp"] = self._time(event, kind, letter, envelope)
@@ -79,6 +76,33 @@ class Correction:
             value=to_json({name: value for name, value in event.items() if value != ""}, inf_nan_mode="constants"),
             original_headers=(*headers, (CHANGED_HEADER, changed)),
         )
+
+    def old_values(self, letter: DeadLetter, kind: Kind) -> dict[str, str]:
+        """Return what the worker reads in each field that is set, as JSON; `null` if the record lacks it."""
+        opened = self._open(letter, kind)
+        if opened is None:
+            return {}
+        fields = opened[0] | standardized(kind, opened[0])[0]
+        return {name: to_json(fields.get(name), inf_nan_mode="strings").decode() for name in self.fields}
+
+    def _open(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], Opened] | None:
+        """Return the fields of a record and its envelope; None if there is nothing to correct."""
+        if not self or letter.value is None or letter.cut is not None:
+            return None
+        with suppress(Broken, ValueError):
+            envelope = open_envelope(kind, letter.value, letter.original_headers, self.book) or Opened(letter.value)
+            event = from_json(envelope.text)
+            if isinstance(event, dict):
+                return event, envelope
+        return None
+
+    def _is_other_spelling(self, kind: Kind, name: str, value: Any) -> bool:  # noqa: ANN401 - any JSON
+        """Return whether the worker reads a field as one that is set, such as `flag_key` as `flagKey`."""
+        if name in _FIELDS or name in self.fields:
+            return False
+        alone = standardized(kind, {name: value})[0]
+        defaults = standardized(kind, {})[0]
+        return any(alone.get(target) != defaults.get(target) for target in self.fields)
 
     def _time(self, event: Mapping[str, Any], kind: Kind, letter: DeadLetter, envelope: Opened) -> object:
         """Return the time that counts, moved; the same value if it is none."""

@@ -1,72 +1,76 @@
 """Decides for each dead letter whether its record is published again, and if not, why.
 
-A record is sent only if the worker would accept it now and a window can still take it. So no record counts twice, and
-none becomes the same dead letter again. `decisions.sql` has the rules.
+A record is sent only if the lake does not have its event, and the worker's own code would accept it now. So no record
+counts twice, none that was deleted returns, and none is refused again.
 """
 
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import duckdb
 import pyarrow as pa
 
-from contracts.columns import KINDS, TIMESTAMP
-from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_HEADER, TIMESTAMP_HEADER, DeadLetter
-from contracts.flags import ALLOWED_EARLINESS, ContractBook
+from contracts.dead_letters import (
+    ORIGIN_HEADER,
+    REPLAY_COUNT_HEADER,
+    REPLAYED_HEADER,
+    TIMESTAMP_HEADER,
+    DeadLetter,
+    Refusal,
+)
+from contracts.flags import ContractBook
 from contracts.placement import murmur2_partition
 from contracts.records import Header, Record
 from contracts.times import LATEST, format_time
 from operations.dead_letters.corrections import UNCHANGED, Correction
+from operations.dead_letters.reading import letter_kinds
 from pipeline.decode.decoder import Decoder
 from pipeline.settings import Settings
+from pipeline.suppression import Suppression
 from sinks.committing.lineage import newest_manifests, read_lake
-from sinks.committing.manifest import Horizon
+from sinks.formats.arrays import times
+from sinks.formats.positions import POSITION
+from sinks.maintenance.mentions import possible_ids
+from sinks.maintenance.tombstones import Tombstones
 from sinks.storage import open_storage
 from sinks.views import reading
 
-if TYPE_CHECKING:
-    from contracts.columns import Kind
-
-Code = Literal["send", "sent", "joined", "undecided", "truncated", "clock", "refused", "late"]
+Code = Literal[
+    "send", "sent", "joined", "late", "removed", "superseded", "unjoined", "undecided", "truncated", "clock", "refused"
+]
 
 MEANINGS: Final[Mapping[Code, str]] = {
     "send": "valid now",
     "sent": "sent by an earlier replay",
     "joined": "in a fact already",
+    "late": "missed its fact, but readouts count it without a replay",
+    "removed": "forgotten, or deleted by retention",
+    "superseded": "never committed before the topics changed; the next generation reads it again",
+    "unjoined": "in the lake already; it counts once an exposure of its unit covers it",
     "undecided": "not decided by the lake yet; run this again after the next checkpoint",
     "truncated": "only part of its value was kept; its service has to publish it again",
     "clock": "has the time of a wrong clock; correct it",
     "refused": "would be refused again",
-    "late": "would be late, since its window is closed",
 }
 
-DONE: Final[frozenset[Code]] = frozenset({"send", "sent", "joined"})
+DONE: Final[frozenset[Code]] = frozenset({"send", "sent", "joined", "late", "removed", "superseded"})
 """Decisions that leave nothing to fix."""
 
 _NEARLY: Final = 2  # minutes between an event and its publication
 
 _RULES: Final = Path(__file__).with_name("decisions.sql").read_text(encoding="utf-8")
-_VALID: Final = pa.schema(
-    [
-        ("number", pa.int64()),
-        ("partition", pa.int32()),
-        ("kind", pa.string()),
-        ("flag_key", pa.string()),
-        ("unit_id", pa.string()),
-        ("variation", pa.string()),
-        ("event_time", TIMESTAMP),
-    ]
-)
-_HORIZONS: Final = pa.schema(
-    [
-        ("flag_key", pa.string()),
-        ("partition", pa.int32()),
-        ("late_through", TIMESTAMP),
-        ("earliness", pa.duration("us")),
-    ]
-)
+_SETTLED: Final[tuple[Code, ...]] = ("joined", "removed", "superseded", "undecided")
+_STORED: Final[tuple[Code, ...]] = ("late", "unjoined")  # fates of events that the lake has outside of facts
+
+
+class _Event(NamedTuple):
+    """What the worker would make of a valid record."""
+
+    partition: int
+    time: int
+    is_deleted: bool
 
 
 class ReplayDecision(NamedTuple):
@@ -80,7 +84,7 @@ class ReplayDecision(NamedTuple):
 
 
 class ReplayJudge:
-    """Decides about dead letters by the flag files in force and by what the lake has closed."""
+    """Decides about dead letters by the flag files in force and by what the lake has."""
 
     def __init__(
         self, settings: Settings, contracts: ContractBook, partitions: int, correction: Correction = UNCHANGED
@@ -89,60 +93,93 @@ class ReplayJudge:
 
         The letters have `correction` already.
         """
+        self.replaced: list[DeadLetter] = []
+        """Letters whose unjoined row has to go once their corrected record is sent, or else both would count."""
         self._correction = correction
         self._lake = settings.lake
-        self._kinds: Mapping[str, Kind] = dict(zip(settings.topics, KINDS, strict=True))
+        self._kinds = letter_kinds(settings)
         self._partitions = partitions
         self._decoder = Decoder(contracts, settings.max_value_bytes, LATEST)
         self._max_future = settings.max_future
-        self._horizons = _horizons(settings, contracts)
+
+        storage = open_storage(settings.lake)
+        self._suppression = Suppression(Tombstones(storage, read_lake(storage)))
+        for manifest in newest_manifests(storage):
+            self._suppression.follow(manifest)
 
     def decide(self, letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
         """Return the decision on each letter; `sent` has the origins that earlier replays sent, `now` is in µs."""
-        valid, problems = self._decoded(letters, now)
-        columns = {
-            "number": range(len(letters)),
-            "topic": [letter.topic for letter in letters],
-            "partition": [letter.partition for letter in letters],
-            "offset": [letter.offset for letter in letters],
-            "sent": [letter.origin in sent for letter in letters],
-            "truncated": [letter.cut is not None for letter in letters],
-            "corrected": [bool(self._correction)] * len(letters),
-        }
-
-        def ask(connection: duckdb.DuckDBPyConnection) -> list[tuple[Code, int, int]]:
-            for name, table in {"letters": pa.table(columns), "valid": valid, "horizons": self._horizons}.items():
-                connection.register(name, table)
-            rows: list[tuple[Code, int, int]] = connection.execute(_RULES).fetchall()
-            return rows
-
+        events = self._decode(letters, now)
         decisions = []
-        with reading(self._lake, ask) as found:
-            for number, (letter, (code, partition, time)) in enumerate(zip(letters, found, strict=True)):
-                # A time that was too far in the future is still wrong when it has passed.
-                was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
-                if code == "send" and (was_ahead or time - now > self._max_future):
-                    decisions.append(ReplayDecision("clock", _shift(time - letter.timestamp_us)))
-                else:
-                    decisions.append(ReplayDecision(code, problems[number] if code == "refused" else "", partition))
+        for number, (letter, fate) in enumerate(zip(letters, self._fates(letters), strict=True)):
+            decision = ReplayDecision("sent")
+            if letter.origin not in sent:
+                decision = self._decide_by_lake(letter, fate) or self._decide_by_content(letter, events[number], now)
+            if fate in _STORED and decision.code in {"send", "sent"}:
+                self.replaced.append(letter)
+            decisions.append(decision)
         return decisions
 
-    def _decoded(self, letters: Sequence[DeadLetter], now: int) -> tuple[pa.Table, Mapping[int, str]]:
-        """Return the events that the worker would accept now, and what is wrong with the other letters, by number."""
-        events, problems = [_VALID.empty_table()], dict[int, str]()
+    def _decide_by_lake(self, letter: DeadLetter, fate: str) -> ReplayDecision | None:
+        if fate in _SETTLED or (fate in _STORED and not self._correction):
+            return ReplayDecision(fate)
+        if self._mentions_forgotten(letter):
+            return ReplayDecision("removed")
+        return None
+
+    def _decide_by_content(self, letter: DeadLetter, event: _Event | Refusal, now: int) -> ReplayDecision:
+        if letter.cut is not None:
+            return ReplayDecision("truncated")
+        if isinstance(event, Refusal):
+            return ReplayDecision("refused", f"{event.reason}: {event.message}")
+        if event.is_deleted:
+            return ReplayDecision("removed")
+
+        # A time that was too far in the future is still wrong when it has passed.
+        was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
+        if was_ahead or event.time - now > self._max_future:
+            return ReplayDecision("clock", _shift(event.time - letter.timestamp_us))
+        return ReplayDecision("send", partition=event.partition)
+
+    def _mentions_forgotten(self, letter: DeadLetter) -> bool:
+        """Return whether the record has, in any role, an ID that was forgotten after it was published."""
+        published = _published_at(letter)
+        if self._suppression.tombstones is None or published > self._suppression.tombstones.latest.record_time:
+            return False
+        parts = (letter.key, letter.value, *(value for _, value in letter.original_headers))
+        texts = [part.decode(errors="replace") for part in parts if part]
+        return any(
+            published <= self._suppression.cutoff(each).record_time for text in texts for each in possible_ids(text)
+        )
+
+    def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
+        positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION}
+
+        def ask(connection: duckdb.DuckDBPyConnection) -> list[str]:
+            connection.register("letters", pa.table({"number": range(len(letters)), **positions}))
+            return [fate for (fate,) in connection.execute(_RULES).fetchall()]
+
+        with reading(self._lake, ask, flag_views=False) as fates:
+            return fates
+
+    def _decode(self, letters: Sequence[DeadLetter], now: int) -> dict[int, _Event | Refusal]:
+        """Return what the worker would make of each letter's record now, by the letter's number."""
+        results: dict[int, _Event | Refusal] = {}
         for topic, kind in self._kinds.items():
             records = [
-                Record(number, now // 1_000, 0, letter.key, letter.value, replay_headers(letter))
+                Record(number, _published_at(letter) // 1_000, 0, letter.key, letter.value, replay_headers(letter))
                 for number, letter in enumerate(letters)
                 if letter.topic == topic
             ]
             decoded = self._decoder.decode(kind, topic, records, now)
-            problems |= {refusal.record.offset: f"{refusal.reason}: {refusal.message}" for refusal in decoded.refused}
-            for valid in (decoded.events, decoded.unit_events):
-                places = murmur2_partition(valid["unit_id"], self._partitions)
-                columns = [valid["offset"], pa.array(places), *(valid[name] for name in _VALID.names[2:])]
-                events.append(pa.table(columns, _VALID.names).cast(_VALID))
-        return pa.concat_tables(events), problems
+            results |= {refusal.record.offset: refusal for refusal in decoded.refused}
+
+            for events in (decoded.events, decoded.unit_events):
+                partitions = murmur2_partition(events["unit_id"], self._partitions)
+                are_deleted = self._suppression.are_forgotten(events) | self._suppression.are_expired(events)
+                valid = map(_Event, partitions.tolist(), times(events["event_time"]).tolist(), are_deleted.tolist())
+                results.update(zip(events["offset"].to_pylist(), valid, strict=True))
+        return results
 
 
 def replay_headers(letter: DeadLetter) -> list[Header]:
@@ -164,16 +201,5 @@ def _shift(ahead: int) -> str:
     return f"--shift -{hours}h" if hours and abs(minutes - 60 * hours) <= _NEARLY else f"--shift -{minutes}m"
 
 
-def _horizons(settings: Settings, contracts: ContractBook) -> pa.Table:
-    """Return for each flag and partition up to which time new events are late, by the rule of the close."""
-    storage = open_storage(settings.lake)
-    read_lake(storage)
-    rows = []
-    for manifest in newest_manifests(storage):
-        for flag_key, contract in contracts.flags.items():
-            horizon = manifest.horizons.get(flag_key, Horizon(longest_window=0))
-            longest = max(contract.window_us, horizon.longest_window)
-            closed = (manifest.closed_through or 0) - longest - settings.allowed_lateness - ALLOWED_EARLINESS
-            late_through = max(horizon.decided_through, closed)
-            rows.append((flag_key, manifest.partition, late_through, ALLOWED_EARLINESS))
-    return pa.Table.from_pylist([dict(zip(_HORIZONS.names, row, strict=True)) for row in rows], _HORIZONS)
+def _published_at(letter: DeadLetter) -> int:
+    return min(letter.timestamp_us, letter.failed_at_us)  # the producer's clock may be ahead

@@ -3,15 +3,19 @@
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
+from contracts.columns import KINDS, Kind
 from contracts.dead_letters import DLQ_SUFFIX, REASONS, DeadLetter
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.times import parse_time
 from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.settings import Settings
+from sinks.committing.lineage import newest_manifests
+from sinks.storage import open_storage
 
-_ORIGIN: Final = re.compile(r"[A-Za-z0-9._-]{1,249}/[0-9]{1,9}/[0-9]{1,18}", re.ASCII)
+_ORIGIN: Final = re.compile(r"[A-Za-z0-9._-]{1,249}/[0-9]{1,9}/[0-9]{1,18}(@[0-9]{1,9})?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,11 +25,12 @@ class Filter:
     reasons: Sequence[str] = ()
     flags: Sequence[str] = ()
     origins: Sequence[str] = ()
-    """Where the records are, as topic/partition/offset."""
+    """Where the records are, as `DeadLetter.origin` has it."""
     since: int | None = None
     """µs; when the record was refused."""
     until: int | None = None
     """µs, excluded."""
+    variations: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         """Raise SettingsError for reasons and places that cannot exist."""
@@ -40,6 +45,7 @@ class Filter:
         return (
             (not self.reasons or letter.reason in self.reasons)
             and (not self.flags or letter.flag in self.flags)
+            and (not self.variations or letter.variation in self.variations)
             and (not self.origins or letter.origin in self.origins)
             and (self.since is None or letter.failed_at_us >= self.since)
             and (self.until is None or letter.failed_at_us < self.until)
@@ -58,28 +64,43 @@ def parse_moment(text: str | None, now: int) -> int | None:
     raise SettingsError(f"{text[:80]!r} is not a time; write 2026-06-07T10:15:30Z, or an age such as 2h")
 
 
-def read_letters(
+def former_topics(settings: Settings) -> dict[str, Kind]:
+    """Return the topics of the lake's earlier generations, each with its kind of event."""
+    manifests = newest_manifests(open_storage(settings.lake))
+    return {span.topic: cast("Kind", span.kind) for manifest in manifests for span in manifest.earlier_logs}
+
+
+def letter_kinds(settings: Settings) -> dict[str, Kind]:
+    """Return the kind of event of every topic that letters may name."""
+    return former_topics(settings) | dict(zip(settings.topics, KINDS, strict=True))
+
+
+def read_letters(  # noqa: PLR0913 - what to read, and from where
     reader: TopicReader,
     sources: Sequence[str],
     chosen: Filter,
     starts: Mapping[tuple[str, int], int] | None = None,
     progress: Callable[[int, int], None] = lambda _done, _all: None,
+    *,
+    former: Sequence[str] = (),
 ) -> Iterator[DeadLetter]:
     """Yield the chosen dead letters of these topics; one that was sent twice comes once.
 
     `starts` has the first offset to read by dead-letter topic and partition; without one, nothing of it is read.
     `progress` is called with the number of records read, and of all. Skips records that this software did not write.
+    `former` are the topics of earlier generations, whose letters may be in any partition of old or new topics.
     Raises TopicsUnfit if a dead-letter topic is missing.
     """
     spans = {}
-    for source in sources:
+    for source in dict.fromkeys([*sources, *former]):
         topic = source + DLQ_SUFFIX
         found = reader.spans(topic)
-        if not found:
+        if not found and source in sources:
             raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
         for partition, (first, end) in found.items():
             # The letters of a partition are in the partition with the same number.
-            if not chosen.origins or any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins):
+            is_named = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
+            if is_named or former or not chosen.origins:
                 start = first if starts is None else max(first, starts.get((topic, partition), end))
                 spans[topic, partition] = OffsetSpan(start, end)
     done, total = 0, sum(end - first for first, end in spans.values())
@@ -87,7 +108,9 @@ def read_letters(
     for topic, _, records in reader.read(spans):
         for record in records:
             letter = DeadLetter.from_record(record.key, record.value, record.headers)
-            if letter is not None and letter.topic + DLQ_SUFFIX == topic and letter.origin not in seen:
+            if letter is None or letter.origin in seen:
+                continue
+            if letter.topic + DLQ_SUFFIX == topic or letter.topic in former:
                 seen.add(letter.origin)
                 if chosen.matches(letter):
                     yield letter

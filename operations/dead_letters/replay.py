@@ -150,7 +150,7 @@ class Summary:
 
     @property
     def is_left(self) -> bool:
-        """Whether some letters were not sent and are not in a fact either."""
+        """Whether some letters still need a fix."""
         return any(code not in DONE for code, _ in self.letters)
 
     def as_json(self, *, dry_run: bool) -> dict[str, Any]:
@@ -192,12 +192,13 @@ def publish_again(  # noqa: PLR0913 - one argument for each step
     ends: Ends,
     changed: Mapping[str, Any] | None = None,
     clock: Callable[[], int],
+    successor: Callable[[str], str] = lambda topic: topic,
 ) -> Summary:
     """Decide about the letters as `ReplayJudge` does, and publish those that are valid now; without `post` only decide.
 
     `sent` has the letters of earlier replays and gets those of this one. `ends` says where the topics end. `changed` is
     what was corrected in the letters. Raises KafkaUnavailable if the brokers do not acknowledge a batch: run it again
-    then, it sends what is missing.
+    then, it sends what is missing. `successor` returns today's name of a letter's topic.
     """
     summary = Summary()
     for batch in _batches(letters):
@@ -210,7 +211,7 @@ def publish_again(  # noqa: PLR0913 - one argument for each step
             ledger.begin(origins, ends, clock(), changed)
             now = clock() // 1_000
             for of, (_, _, partition) in chosen:
-                post.send(OutgoingRecord(of.topic, partition, of.key, of.value, replay_headers(of), now))
+                post.send(OutgoingRecord(successor(of.topic), partition, of.key, of.value, replay_headers(of), now))
             deadline = time.monotonic() + _ACK_TIMEOUT_S
             post.flush(lambda: time.monotonic() >= deadline)  # noqa: B023 - it is called before the next batch
             ledger.finish(origins)

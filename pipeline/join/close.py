@@ -34,6 +34,7 @@ from pipeline.join.open_events import (
 )
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Coded, table_of, times
+from sinks.formats.positions import ORIGIN, with_positions
 from sinks.formats.tables import EVENTS, UNJOINED
 
 MEMORY: Final = 10**9
@@ -47,12 +48,15 @@ DEAD_LETTERS: Final = pa.schema(
         pa.field("reason", pa.string(), nullable=False),
         pa.field("record_time", pa.int64(), nullable=False),  # µs
         *(utf8(EVENT).field(name) for name in ("topic", "offset", "flag_key", "variation", "key", "value", "headers")),
+        utf8(EVENT).field("kind"),
+        *(pa.field(name, pa.int32(), nullable=False) for name in ("generation", "partition")),
     ]
 )
 """The dead letters of a close: the record as it was read, with the reason `late` or `no_exposure`."""
 
-_OF_JOINED: Final = [name for name in EVENT.names if name in {*OF_EVENTS, *EVENTS.names}]
-_OF_UNJOINED: Final = [name for name in EVENT.names if name in UNJOINED.names]
+_OF_JOINED: Final = [name for name in EVENT.names if name in {*OF_EVENTS, *EVENTS.names, *ORIGIN}]
+_OF_UNJOINED: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN}]
+_OF_DEAD_LETTERS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN}]
 
 Write: TypeAlias = Callable[[str, pa.Table], None]
 """Takes the name of one of the lake's tables, and some rows of it."""
@@ -142,7 +146,7 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
     facts = Facts(events.contract.at(opener), start, windows.end[closing], windows.crossing()[closing])
     # Each event is read once, for its own row and for what it adds to its fact. So facts come last.
     joins = np.flatnonzero(fates.fate == JOINED)
-    for some, rows in pieces_at(given.sources, events.row_ids[joins], _OF_JOINED, size):
+    for some, rows in _records_at(given, events.row_ids[joins], _OF_JOINED, size):
         mine = joins[some]
         fact_of_event, is_mismatched, values = fact[fates.window[mine]], fates.is_mismatched[mine], rows["values"]
         facts.add(rows, fact_of_event, events.rank[mine], is_mismatched)
@@ -150,7 +154,6 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
         others = {
             "fact_variation": variation.at(fact_of_event).texts(),
             "window_start": pa.array(start[fact_of_event], TIMESTAMP),
-            "partition": given.partition,
             "attributes": kept_attributes(events.contract.at(mine), rows["attributes"]),
             "mismatched": pa.array(is_mismatched),
             "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),  # none instead of null
@@ -161,17 +164,23 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
 
 
 def _write_unjoined(given: CloseInput, row_ids: RowIds, reason: Coded, write: Write, size: int) -> None:
-    for some, rows in pieces_at(given.sources, row_ids, _OF_UNJOINED, size):
+    for some, rows in _records_at(given, row_ids, _OF_UNJOINED, size):
         value = rows["value"]
         if pc.any(pc.is_in(pc.binary_slice(value, 0, 1), pa.array([b"\0", b"\1"]))).as_py():
             # Schema-registry framing, which need not be text, is left out.
             value = pa.array([unframed(each) or each for each in value.to_pylist()], pa.binary())
-        others = {"reason": reason.at(some).texts(), "partition": given.partition, "value": value.cast(pa.string())}
+        others = {"reason": reason.at(some).texts(), "value": value.cast(pa.string())}
         write("unjoined", table_of(rows, others, UNJOINED))
 
 
 def _dead_letters(given: CloseInput, row_ids: Mapping[str, RowIds], size: int) -> Iterator[pa.Table]:
     """Yield the dead letters of the events whose row IDs are given by reason."""
     for reason, mine in row_ids.items():
-        for _, rows in pieces_at(given.sources, mine, DEAD_LETTERS.names[1:], size):
+        for _, rows in _records_at(given, mine, _OF_DEAD_LETTERS, size):
             yield table_of(rows, {"reason": reason}, DEAD_LETTERS)
+
+
+def _records_at(given: CloseInput, row_ids: RowIds, columns: list[str], size: int) -> Iterator[tuple[slice, pa.Table]]:
+    """Yield what `pieces_at` yields, with the generation and partition in which each record was read."""
+    for some, rows in pieces_at(given.sources, row_ids, columns, size):
+        yield some, with_positions(rows, given.generation, given.partition)

@@ -70,6 +70,7 @@ class CloseInput:
     allowed_earliness: int = ALLOWED_EARLINESS
     strict_through: int = 0
     """Only windows that end later take early events; see `Manifest.strict_through`."""
+    generation: int = 1
 
     @property
     def sources(self) -> Sequence[Source]:

@@ -6,7 +6,7 @@ partitions. Reading on would silently lose or duplicate records, so each of thes
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from aiokafka.admin import AIOKafkaAdminClient
@@ -15,14 +15,14 @@ from aiokafka.structs import TopicPartition
 
 from contracts.errors import KafkaUnavailable, OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
-from pipeline.read.connection import connection
+from pipeline.read.connection import connection, tls_failure
 from pipeline.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
 GROUP_TIMEOUT_S: Final = 30.0
 """The group's coordinator may have to load first, which takes seconds on a cluster that has just started."""
 
-_WAY_OUT: Final = "start a new lake (EVIDENCE_LAKE) with a new group (EVIDENCE_GROUP)"
+_WAY_OUT: Final = "continue this lake with: evidence topics adopt"
 _LAKE: Final = "evidence-lake="
 
 
@@ -55,6 +55,8 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
             f"partition {manifest.partition} has a manifest of lake {manifest.lake_id}, but this is lake {lake_id}; "
             "its files were mixed with another lake's: restore manifests/ from a backup"
         )
+    if manifest.sealed:
+        raise TopicsUnfit("the lake is sealed for a change of topics that has not finished; run: evidence topics adopt")
     partition_count(states)
     for mark in manifest.topics.values():
         state = states.get(mark.name)
@@ -65,8 +67,8 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
             )
         if not mark.is_topic(state.topic_id):
             raise TopicsUnfit(
-                f"topic {mark.name} was deleted and recreated (ID {state.topic_id}, the lake knows {mark.topic_id}); "
-                f"{_WAY_OUT}"
+                f"topic {mark.name} was deleted and recreated, or is on another cluster (ID {state.topic_id}, the lake "
+                f"knows {mark.topic_id}); correct EVIDENCE_BOOTSTRAP_SERVERS, or {_WAY_OUT}"
             )
         if state.partitions != mark.partitions:
             raise TopicsUnfit(
@@ -74,7 +76,7 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
                 f"units moved between partitions; {_WAY_OUT}"
             )
         first, end = state.first[manifest.partition], state.end[manifest.partition]
-        if mark.next_offset < first:  # an offset beyond the end is found by the first fetch
+        if mark.next_offset < first:  # an offset beyond the end is found only by a fetch
             raise lost_offsets(mark.name, manifest.partition, mark.next_offset, first, end)
 
 
@@ -94,8 +96,7 @@ def lost_offsets(topic: str, partition: int, next_offset: int, first: int, end: 
     else:
         why = f"the topic was cut short by {next_offset - end} records"
     return OffsetsLost(
-        f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {why}; {_WAY_OUT}, "
-        "and keep records longer than the workers may be away"
+        f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {why}; {_WAY_OUT}"
     )
 
 
@@ -111,7 +112,7 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
     its own.
     """
     asked = [TopicPartition(topic, p) for topic in settings.topics for p in range(partitions)]
-    marks = asyncio.run(_marks(settings, asked))
+    marks = asyncio.run(_commit_metadata(settings, [settings.group], asked))[settings.group].values()
     others = {mark.removeprefix(_LAKE) for mark in marks if mark.startswith(_LAKE)} - {lake_id}
     if others:
         raise WrongLake(
@@ -120,30 +121,55 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
         )
 
 
-async def _marks(settings: Settings, partitions: list[TopicPartition]) -> list[str]:
+def committed_topics(settings: Settings, groups: Iterable[str], partitions: Mapping[str, int]) -> dict[str, set[str]]:
+    """Return by group the topics in which it has committed offsets, except those of workers.
+
+    `partitions` has the partition count of each topic of interest. Runs an event loop of its own.
+    """
+    asked = [TopicPartition(topic, number) for topic, count in partitions.items() for number in range(count)]
+    return {
+        group: {place.topic for place, mark in marks.items() if not mark.startswith(_LAKE)}
+        for group, marks in asyncio.run(_commit_metadata(settings, groups, asked)).items()
+    }
+
+
+async def _commit_metadata(
+    settings: Settings, groups: Iterable[str], partitions: Sequence[TopicPartition]
+) -> dict[str, dict[TopicPartition, str]]:
+    """Return by group the metadata of its commits in the partitions."""
     # Not by librdkafka (2.16): it reads metadata beyond their end, and its admin client crashes the process while the
     # coordinator is loading.
-    deadline = time.monotonic() + GROUP_TIMEOUT_S
     client = AIOKafkaAdminClient(**connection(settings))
+    group = settings.group
+    metadata = {}
     try:
         await client.start()
-        while True:
-            try:
-                offsets = await client.list_consumer_group_offsets(settings.group, partitions=partitions)
-                if len(offsets) == len(partitions):
-                    return [offset.metadata or "" for offset in offsets.values()]
-                why = "its coordinator is loading"  # the answer then has no partitions
-            except KafkaError as error:
-                if not error.retriable:
-                    raise
-                why = str(error)
-            if time.monotonic() >= deadline:
-                raise KafkaUnavailable(f"cannot read the offsets of group {settings.group}: {why}; try again soon")
-            await asyncio.sleep(0.2)
+        for group in groups:
+            metadata[group] = await _metadata_of_group(client, group, partitions)
     except KafkaError as error:
-        raise KafkaUnavailable(
-            f"cannot read the offsets of group {settings.group}: {error}; see whether the brokers are up, and whether "
+        raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
+            f"cannot read the offsets of group {group}: {error}; see whether the brokers are up, and whether "
             "they allow to describe the group"
         ) from None
     finally:
         await client.close()
+    return metadata
+
+
+async def _metadata_of_group(
+    client: AIOKafkaAdminClient, group: str, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, str]:
+    deadline = time.monotonic() + GROUP_TIMEOUT_S
+    while True:
+        try:
+            offsets = await client.list_consumer_group_offsets(group, partitions=partitions)
+            if len(offsets) == len(partitions):
+                return {place: commit.metadata or "" for place, commit in offsets.items() if commit.offset >= 0}
+            why = "its coordinator is loading"  # the answer then has no partitions
+        except KafkaError as error:
+            if not error.retriable:
+                raise
+            why = str(error)
+        if time.monotonic() >= deadline:
+            raise KafkaUnavailable(f"cannot read the offsets of group {group}: {why}; try again soon")
+        await asyncio.sleep(0.2)

@@ -74,7 +74,9 @@ def topic_problems(
     counts = {name: topics[name].partitions for name in sources if name in topics}
     if len(set(counts.values())) > 1:
         each = ", ".join(f"{name} {count}" for name, count in counts.items())
-        remedy = f"give all three {max(counts.values())} partitions: kafka-topics.sh --alter, then start a new lake"
+        remedy = (
+            f"give all three {max(counts.values())} partitions: kafka-topics.sh --alter, then evidence topics adopt"
+        )
         problems += [TopicProblem("error", name, f"partition counts differ: {each}", remedy) for name in counts]
     letters = [name + DLQ_SUFFIX for name in sources if name in topics]  # of a missing topic they say nothing new
     for name in (*sources, *letters, *others):

@@ -13,7 +13,7 @@ from aiokafka.structs import TopicPartition
 
 from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost
 from contracts.records import Record
-from pipeline.read.connection import connection
+from pipeline.read.connection import connection, tls_failure
 from pipeline.read.fetch import Fetch, fetch_whole_batches
 from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.settings import Settings
@@ -85,11 +85,7 @@ class KafkaReader:
                 lost = ", ".join(map(_place, error.args[0]))
                 raise OffsetsLost(f"{lost}: unread records were deleted; run the command again") from None
             except ClientError as error:
-                if error.retriable:
-                    raise KafkaUnavailable(f"cannot read from Kafka: {error}; check that the brokers are up") from None
-                raise KafkaError(
-                    f"cannot read from Kafka: {error}; ask the cluster's administrator for the right to do this"
-                ) from None
+                raise tls_failure(self._settings) or _explain(error) from None
             finally:
                 loop.run(fetches.aclose())
 
@@ -126,6 +122,12 @@ class KafkaReader:
                     raise KafkaUnavailable(f"no more records of {silent} within {_TIMEOUT_S:.0f} s; check the brokers")
         finally:
             await consumer.stop()
+
+
+def _explain(error: ClientError) -> KafkaError:
+    if error.retriable:
+        return KafkaUnavailable(f"cannot read from Kafka: {error}; check that the brokers are up")
+    return KafkaError(f"cannot read from Kafka: {error}; ask the cluster's administrator for the right to do this")
 
 
 def _place(at: TopicPartition) -> str:

@@ -11,12 +11,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from confluent_kafka import IsolationLevel, KafkaException, TopicCollection, TopicPartition
+from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka import KafkaError as Code
-from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, OffsetSpec, ResourceType
+from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic, OffsetSpec, ResourceType
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TopicsUnfit
+from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TlsFailure, TopicsUnfit
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from pipeline.read.topic_checks import (
@@ -103,12 +103,23 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
             client.poll(0)
             if time.monotonic() < deadline and not any(each.code() in _PERMANENT for each in errors):
                 continue
+            for failure in errors:
+                if failure.code() == Code._SSL:  # noqa: SLF001
+                    raise TlsFailure(str(config["bootstrap.servers"]), failure.str()) from None
             reasons = [each for each in errors if each.code() != Code._ALL_BROKERS_DOWN]  # noqa: SLF001
             raise KafkaUnavailable(
                 f"no Kafka broker answers at {config['bootstrap.servers']} ({(reasons or error.args)[0].str()}); "
                 "start it, or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
             ) from None
         return client
+
+
+def extend_dead_letter_topics(settings: Settings, names: Iterable[str], partitions: int) -> None:
+    """Add partitions to dead-letter topics. Raises KafkaUnavailable, or KafkaError if the brokers refuse."""
+    client = await_brokers(settings.librdkafka())
+    for name in names:
+        [future] = client.create_partitions([NewPartitions(name, partitions)], request_timeout=TIMEOUT_S).values()
+        _answer(future, f"give {name} {partitions} partitions", forgiven=Code.INVALID_PARTITIONS)
 
 
 def create_topics(
@@ -192,6 +203,8 @@ def topic_offsets(settings: Settings, timeout_s: float = TIMEOUT_S) -> dict[str,
 def offsets_of(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOffsets]:
     """Return the state of those of the topics that exist. Raises KafkaUnavailable if no broker answers."""
     topics = _describe(client, names)
+    if not topics:
+        return {}
     first = _retried(lambda: _offsets(client, topics.values(), OffsetSpec.earliest()))
     end = _retried(lambda: _offsets(client, topics.values(), OffsetSpec.latest()))
     return {
@@ -209,6 +222,43 @@ def offsets_since(settings: Settings, names: Iterable[str], since_us: int) -> di
     spec = OffsetSpec.for_timestamp(max(since_us // 1_000, 0))
     offsets = _retried(lambda: _offsets(client, topics.values(), spec))
     return {(topic, partition): at for topic, those in offsets.items() for partition, at in those.items() if at >= 0}
+
+
+def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> set[tuple[str, int]]:
+    """Return the partitions in which the brokers refuse a fetch at the given offset."""
+    if not offsets:
+        return set()
+    options = {"enable.auto.commit": False, "enable.partition.eof": True, "auto.offset.reset": "error", "log_level": 0}
+    consumer = Consumer({**settings.librdkafka(), **options, "group.id": settings.group, "fetch.wait.max.ms": 10})
+    waiting = set(offsets)
+    refused = set()
+    deadline = time.monotonic() + TIMEOUT_S
+    try:
+        consumer.assign([TopicPartition(*place, offset) for place, offset in offsets.items()])
+        while waiting and time.monotonic() < deadline:
+            if (answer := consumer.poll(_PAUSE_S)) is not None:
+                place = (answer.topic(), answer.partition())
+                waiting.discard(place)
+                if answer.error() and answer.error().code() == Code._AUTO_OFFSET_RESET:  # noqa: SLF001 - documented
+                    refused.add(place)
+    finally:
+        consumer.close()
+    return refused
+
+
+def assigned_topics(settings: Settings) -> dict[str, set[str]]:
+    """Return the other consumer groups that this user may see, each with the topics that its members read now."""
+    client = await_brokers(settings.librdkafka())
+    listing = _answer(client.list_consumer_groups(request_timeout=TIMEOUT_S), "list the consumer groups")
+    groups = [group.group_id for group in listing.valid if group.group_id != settings.group]
+    if not groups:
+        return {}
+    topics = {}
+    for group, future in client.describe_consumer_groups(groups, request_timeout=TIMEOUT_S).items():
+        with suppress(KafkaError):  # no permission for this group
+            members = _answer(future, f"describe the group {group}").members
+            topics[group] = {place.topic for member in members for place in member.assignment.topic_partitions}
+    return topics
 
 
 def _names(settings: Settings) -> list[str]:

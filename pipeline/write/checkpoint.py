@@ -105,11 +105,12 @@ class Checkpointer:
             staging.write_records()
         self.on_step("flush")
         dead_letters = DeadLetters(base.group, base.pipeline_version)
+        logs = {kind: base.log(topic.name) for kind, topic in base.topics.items()}
         with fencing(self.storage, base):  # a close reads its dead letters now, from the segments of `base`
             for table in staging.dead_letters:
                 for batch in table.to_batches(max_chunksize=1_000):
                     for row in batch.to_pylist():
-                        self.send(dead_letters.closed(row, base.partition, self.clock()))
+                        self.send(dead_letters.closed(row, logs[row["kind"]], self.clock()))
                 self.flush()
         self.flush()
         manifest = archived(self.storage, staging.manifest(self.clock()), stamp)

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, Refusal, replay_count
@@ -10,9 +10,10 @@ from contracts.records import CutValue, Record
 from contracts.times import record_time
 from pipeline.decode.judge import RecordNames
 from pipeline.write.producer import OutgoingRecord
+from sinks.committing.manifest import Log
 
 _CLOSE_MESSAGES: Final = {
-    "late": "it came after its metric window was closed",
+    "late": "it came after its metric window was closed; readouts count it, but its fact does not",
     "no_exposure": "its unit has no exposure in the metric window before it",
 }
 
@@ -27,13 +28,14 @@ class DeadLetters:
     group: str
     version: str
 
-    def refused(self, refusal: Refusal, names: RecordNames, topic: str, partition: int, now: int) -> OutgoingRecord:
+    def refused(self, refusal: Refusal, names: RecordNames, log: Log, now: int) -> OutgoingRecord:
         """Return the dead letter of a refused record, at `now` (µs)."""
         record = refusal.record
         return _letter(
             DeadLetter(
-                topic=topic,
-                partition=partition,
+                generation=log.generation,
+                topic=log.topic,
+                partition=log.partition,
                 offset=record.offset,
                 reason=refusal.reason,
                 stage=refusal.stage,
@@ -53,11 +55,12 @@ class DeadLetters:
             )
         )
 
-    def closed(self, row: Mapping[str, Any], partition: int, now: int) -> OutgoingRecord:
+    def closed(self, row: Mapping[str, Any], target: Log, now: int) -> OutgoingRecord:
         """Return the dead letter of an event that a close has not joined, at `now` (µs).
 
         `row` is one of `join.close.DEAD_LETTERS`. The details mark rerouted copies, which may be late only
-        because they were rerouted.
+        because they were rerouted. `target` is the log that the partition reads for this kind of event; that of a
+        carried event may no longer exist.
         """
         headers = [(header["key"], header["value"]) for header in row["headers"] or ()]
         rerouted = any(name == ORIGIN_HEADER for name, _ in headers)
@@ -66,7 +69,15 @@ class DeadLetters:
         refusal = Refusal(row["reason"], "close", _CLOSE_MESSAGES[row["reason"]], json.dumps(details), record)
         # As the decoder has read them: an envelope may have others, which only the flag file explains.
         names = RecordNames(row["flag_key"], row["variation"])
-        return self.refused(refusal, names, row["topic"], partition, now)
+        letter = self.refused(refusal, names, Log(row["generation"], row["topic"], row["partition"]), now)
+        return _redirected(letter, target.topic + DLQ_SUFFIX, target.partition)
+
+
+def _redirected(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRecord:
+    if (letter.topic, letter.partition) == (topic, partition) or letter.shrunk is None:
+        return letter
+    shrunk = letter.shrunk
+    return replace(letter, topic=topic, partition=partition, shrunk=lambda: _redirected(shrunk(), topic, partition))
 
 
 def _letter(letter: DeadLetter) -> OutgoingRecord:

@@ -27,9 +27,10 @@ from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Close, ContractUse, FileRef, Horizon, Manifest, ResidueRef, SegmentRef, merged
 from sinks.formats.arrays import Coded, table_of, times
 from sinks.formats.parquet import Stamp
+from sinks.formats.positions import as_ranges
 from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored, write_residue, write_segment
 from sinks.formats.tables import REFUSED, UNIT_EVENTS, stage_table
-from sinks.maintenance.rewriting import fates_of
+from sinks.maintenance.rewriting import after_removal, fates_of
 from sinks.storage import Storage, StoredFile, parallel
 
 _F = TypeVar("_F", SegmentRef, ResidueRef)
@@ -75,8 +76,7 @@ class Staging:
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
         """Close up to the watermark, and write what that decides, a part at a time, and what it leaves open."""
         base = self._base
-        closed_offsets = {topic.name: topic.closed_offset for topic in base.topics.values()}
-        new = [segment for segment in base.segments if is_new(segment, closed_offsets)]
+        new = [segment for segment in base.segments if base.is_new(segment)]
         stay = [segment for segment in base.segments if segment not in new]
         given = CloseInput(
             partition=base.partition,
@@ -91,6 +91,7 @@ class Staging:
             residue=self._stored(base.residue),
             everything=everything,
             strict_through=base.strict_through,
+            generation=base.generation,
         )
         self._residue = []  # `_write` adds the windows that close now, and the last line the older ones
         closed = close(given, self._write, memory)
@@ -111,7 +112,7 @@ class Staging:
             if segment is None or 2 * len(waiting) < segment.rows or len(in_source(closed.forgotten, number)):
                 rest.append(waiting)
             else:
-                stay.append(segment)
+                stay.append(segment.model_copy(update={"awaits_close": False}))
         self._segments = self._aged(stay, SEGMENT, "event_time", closed.past_events, write_segment)
         batches = pieces_at(given.sources, np.concatenate(rest), SEGMENT.names, size=0)  # `write_segment` gathers them
         self._segments += self._written(write_segment, (rows for _, rows in batches))
@@ -119,11 +120,11 @@ class Staging:
 
     def write_records(self) -> None:
         """Write the records that no close decides: those that were refused, and events that name their unit alone."""
-        partition = self._base.partition
-        refused = [each._asdict() | {"partition": partition} for each in self._unsaved.refused]
+        place = {"generation": self._base.generation, "partition": self._base.partition}
+        refused = [each._asdict() | place for each in self._unsaved.refused]
         self._write("refused", pa.Table.from_pylist(refused, schema=REFUSED))
         for events in _as_tables(self._unsaved.unit_events):
-            self._write("unit_events", table_of(events, {"partition": partition}, UNIT_EVENTS))
+            self._write("unit_events", table_of(events, place, UNIT_EVENTS))
 
     def manifest(self, now: int) -> Manifest:
         """Return the manifest that names all that was written, created at `now` (µs)."""
@@ -140,11 +141,12 @@ class Staging:
             topics[kind] = topic.model_copy(update=changes)
         closed_through = base.closed_through if last is None else last.closed_through
         watermarks = [time for time in (base.watermark, unsaved.watermark, closed_through) if time is not None]
-        return base.successor(
+        manifest = base.successor(
             self._stamp.writer,
             now,
             retire=base.live() - {file.name for file in (*self._segments, *self._residue)},
             topics=topics,
+            awaits_backlog=base.awaits_backlog and last is None,
             watermark=max(watermarks, default=None),
             closed_through=closed_through,
             closes=base.closes if last is None else (*base.closes, last),
@@ -155,6 +157,10 @@ class Staging:
             horizons=self._horizons,
             totals={fate: number for fate, number in sorted(self._totals.items()) if number},
         )
+        for rule, by_topic in unsaved.suppressed.items():
+            offsets = {topic: as_ranges(np.sort(of_topic)) for topic, of_topic in by_topic.items()}
+            manifest = after_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
+        return manifest
 
     def _write(self, table: str, rows: pa.Table) -> None:
         """Write rows of a table, and count them."""
@@ -190,11 +196,6 @@ def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
 
 
 # ── Which files later closes need ─────────────────────────────────────────────────────────────────────────────────────
-
-
-def is_new(segment: SegmentRef, closed_offsets: Mapping[str, int]) -> bool:
-    """Return whether the segment's events came after the close that left `closed_offsets` (next offsets by topic)."""
-    return any(last >= closed_offsets.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
 
 def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], list[list[_F]]]:

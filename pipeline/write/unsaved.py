@@ -41,6 +41,8 @@ class Unsaved:
     refused: list[RefusedRecord] = field(default_factory=list)
     undelivered: dict[str, list[Range]] = field(default_factory=dict)
     """By topic: offsets for which Kafka delivers no record."""
+    suppressed: dict[str, dict[str, list[int]]] = field(default_factory=dict)
+    """By rule and topic: the offsets of records that were dropped; see `pipeline.suppression`."""
     versions: dict[str, dict[str, tuple[int, int]]] = field(default_factory=dict)
     """By contract version and topic: the first and the last offset that the version validated."""
     since: int | None = None

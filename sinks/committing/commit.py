@@ -23,7 +23,7 @@ from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import Manifest, staging
 from sinks.formats import version_1
-from sinks.storage import WAY_OUT, Storage
+from sinks.storage import Storage, way_out
 
 COMMIT_STEPS: Final = ("commit", "publish", "prune")
 
@@ -81,8 +81,10 @@ class Committer:
 
 def recover(storage: Storage, partition: int) -> Manifest | None:
     """Return the newest manifest, published and pruned; None if the partition has none."""
-    manifest = Lineage(storage, partition).newest()
+    lineage = Lineage(storage, partition)
+    manifest = lineage.newest()
     if manifest is not None:
+        lineage.install(manifest)
         if manifest.schema_version == 1 and manifest.replaced:
             prefix = staging(manifest.partition, manifest.seq, manifest.writer)
             version_1.restore(storage, prefix, manifest.replaced)
@@ -107,9 +109,9 @@ def fencing(storage: Storage, base: Manifest) -> Iterator[None]:
             raise _fenced(newest) from error
         if isinstance(error, StorageUnavailable):
             raise
+        name = str(error.filename or error)
         raise DamagedFile(
-            f"{error.filename or error} is named by manifest {base.seq} of partition {base.partition} but is gone; "
-            f"{WAY_OUT}"
+            f"{name} is named by manifest {base.seq} of partition {base.partition} but is gone; {way_out(name)}"
         ) from error
 
 

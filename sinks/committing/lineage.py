@@ -6,11 +6,11 @@ finds its number taken, or higher ones, and is fenced.
 
 import json
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from contracts.errors import DamagedFile, Fenced, LakeError
-from sinks.committing.manifest import SCHEMA_VERSION, Manifest
+from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging
 from sinks.storage import Storage, parallel
 
 LAKE_FILE: Final = "lake.json"
@@ -40,13 +40,16 @@ class Lineage:
     def newest(self) -> Manifest | None:
         """Return the manifest with the highest number, or None if the partition has none.
 
-        If it is pruned before it is read, there is a higher one. Anything else wrong with it is a `DamagedFile`.
+        If it is pruned before it is read, there is a higher one. Anything else wrong with it is a `DamagedFile`. The
+        first manifest of a generation counts from the switch on, even while it is only staged.
         """
         missed = None
         while seqs := self.seqs():
             seq = seqs[-1]
             try:
-                return self.at(seq)
+                manifest = self.at(seq)
+                staged = self._staged_successor(manifest)
+                return manifest if staged is None else Manifest.from_bytes(self._storage.read(staged), staged)
             except FileNotFoundError as error:
                 if seq == missed:
                     raise DamagedFile(f"{self.name(seq)} is listed but cannot be opened; check its disk") from error
@@ -80,11 +83,38 @@ class Lineage:
             self._storage.delete(name)
             raise self._fenced(manifest.seq, newest)
 
+    def install(self, manifest: Manifest) -> None:
+        """Give the first manifest of a generation its final name; do nothing for any other."""
+        if manifest.inherited is not None and manifest.inherited.seq == manifest.seq:
+            staged = staged_manifest(self.partition, manifest.seq, manifest.writer)
+            self._storage.copy({self.name(manifest.seq): staged})
+
+    def _staged_successor(self, manifest: Manifest) -> str | None:
+        """Return the file of the manifest that follows a sealed one; None before the switch to the next generation."""
+        name = generation_file(manifest.generation + 1)
+        if not manifest.sealed or not self._storage.exists(name):
+            return None
+        try:
+            writer = json.loads(self._storage.read(name))["writer"]
+        except (ValueError, TypeError, KeyError) as error:
+            raise DamagedFile(f"{name} is damaged; restore it from a backup") from error
+        return staged_manifest(self.partition, manifest.seq + 1, writer)
+
     def _fenced(self, seq: int, newest: int) -> Fenced:
         return Fenced(
             f"partition {self.partition}: checkpoint {seq} comes too late, another writer has committed {newest}; "
             "recover from the newest manifest"
         )
+
+
+def generation_file(generation: int) -> str:
+    """Return the name of the file whose creation starts a generation."""
+    return f"generations/{generation:06d}.json"
+
+
+def staged_manifest(partition: int, seq: int, writer: str) -> str:
+    """Return where the first manifest of a generation is staged."""
+    return f"{staging(partition, seq, writer)}.manifest"
 
 
 def lineages(storage: Storage) -> list[Lineage]:
@@ -96,8 +126,26 @@ def lineages(storage: Storage) -> list[Lineage]:
 def newest_manifests(storage: Storage, known: Iterable[Manifest] = ()) -> list[Manifest]:
     """Return the newest manifest of every partition that has one, by partition.
 
-    Those `known` that are still the newest are not read again.
+    All are of the current generation, and together they name the table files of all generations. Those `known` that are
+    still the newest are not read again.
     """
+    manifests = _newest_of_each(storage, [manifest for manifest in known if not manifest.sealed])
+    # A switch of generations may have come between the listing and the reads, or between two reads.
+    if any(manifest.generation > 1 for manifest in manifests) and not _are_one_generation(manifests):
+        manifests = _newest_of_each(storage, ())
+        if not _are_one_generation(manifests):
+            raise DamagedFile("manifests/ lacks a partition of the current generation; restore the lake from a backup")
+    return [manifest for manifest in manifests if not manifest.is_placeholder]
+
+
+def _are_one_generation(manifests: Sequence[Manifest]) -> bool:
+    """Return whether these are all partitions of one generation."""
+    in_use = [manifest for manifest in manifests if manifest.topics]
+    counts = {topic.partitions for manifest in in_use for topic in manifest.topics.values()}
+    return len({manifest.generation for manifest in in_use}) == 1 and counts == {len(in_use)}
+
+
+def _newest_of_each(storage: Storage, known: Iterable[Manifest]) -> list[Manifest]:
     matches = filter(None, map(_MANIFEST.fullmatch, storage.list("manifests")))
     newest = {int(match[1]): int(match[2]) for match in matches}  # the last of each partition
     found = {manifest.partition: manifest for manifest in known if newest.get(manifest.partition) == manifest.seq}

@@ -25,6 +25,7 @@ NO_TOPIC_ID: Final = "A" * 22
 """What brokers report for a topic without an ID, as those from before Kafka 2.8 are until an upgrade gives them one."""
 
 Range = tuple[NonNegativeInt, NonNegativeInt]
+GapReason = Literal["expired", "topic_replaced", "lost_segment"]
 
 
 class Log(NamedTuple):
@@ -95,7 +96,7 @@ class Gap(_Part):
     topic: str
     partition: NonNegativeInt
     kind: str
-    reason: Literal["expired", "topic_replaced", "lost_segment"]
+    reason: GapReason
     first_offset: int | None = None
     next_offset: int | None = None
     records: int | None = None
@@ -219,7 +220,7 @@ class Inheritance(_Part):
     offsets: int
     """How many offsets of earlier generations it accounts for: in its totals, or as open events."""
     closed_through: int | None
-    decided_through: dict[str, int]
+    horizons: dict[str, Horizon]
     """By flag key."""
 
 
@@ -241,6 +242,8 @@ class Manifest(_Part):
     """Counts the sets of topics that the lake has read; see `sinks.maintenance.generations`."""
     sealed: bool = False
     """Whether this is the last manifest of its generation."""
+    awaits_backlog: bool = False
+    """Whether the first close must wait for records that are being rerouted; see `pipeline.backlog`."""
     earlier_logs: tuple[LogSpan, ...] = ()
     """What was read in earlier generations."""
     inherited: Inheritance | None = None
@@ -283,6 +286,11 @@ class Manifest(_Part):
             read += self.inherited.offsets
         return read - sum(count for fate, count in self.totals.items() if fate != "facts")
 
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether it only reserves the number of a partition that its generation does not use."""
+        return not self.topics and (self.sealed or self.generation > 1)
+
     def log(self, topic: str) -> Log:
         """Return the log that this partition reads of a topic."""
         return Log(self.generation, topic, self.partition)
@@ -299,6 +307,11 @@ class Manifest(_Part):
             for kind, topic in self.topics.items()
         )
         return (*self.earlier_logs, *current)
+
+    def is_new(self, segment: SegmentRef) -> bool:
+        """Return whether no close has seen the events of a segment yet."""
+        closed = {topic.name: topic.closed_offset for topic in self.topics.values()}
+        return segment.awaits_close or any(last >= closed.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
     def live(self) -> frozenset[str]:
         """Return the names of the segments and residue that the next close reads."""

@@ -138,6 +138,11 @@ def read_parquet(storage: Storage, file: StoredFile) -> pa.Table:
     return pq.ParquetFile(storage.source(file)).read()
 
 
+def writer_partition(name: str) -> int:
+    """Return the partition that wrote a table file; in a later generation, another one may own the file."""
+    return int(name.rpartition("/p")[2].partition("-")[0])
+
+
 def stamp_in_place_of(files: Mapping[str, str], stamp: Stamp) -> Stamp:
     """Return the stamp of a table file that takes the place of others: their newest checkpoint, and all their offsets.
 
@@ -149,7 +154,12 @@ def stamp_in_place_of(files: Mapping[str, str], stamp: Stamp) -> Stamp:
         for topic, (first, following) in json.loads(metadata.get(b"evidence.offsets", b"{}")).items():
             known = offsets.get(topic, (first, following))
             offsets[topic] = (min(known[0], first), max(known[1], following))
-    return replace(stamp, seq=max(int(name.rsplit("-", 2)[1]) for name in files), offsets=offsets)
+    return replace(
+        stamp,
+        partition=writer_partition(next(iter(files))),
+        seq=max(int(name.rsplit("-", 2)[1]) for name in files),
+        offsets=offsets,
+    )
 
 
 def _options(schema: pa.Schema) -> dict[str, Any]:

@@ -123,17 +123,20 @@ def write_segment(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, pa
     memory it takes is that of the largest piece, or of a batch.
     """
     ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
-    written = _write(storage, f"{stamp.segment}-{part}.arrow", pieces, SEGMENT, ["flag_key", "topic"], ends)
+    name = f"{stamp.segment}-{part}.arrow"
+    written = _write(storage, name, pieces, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
     if written is None:
         return None
     file, spans = written
-    offsets = spans.group_by("topic").aggregate([("offset_min", "min"), ("offset_max", "max")])
+    own = spans.filter(spans["origin_generation"].is_null())
+    offsets = own.group_by("topic").aggregate([("offset_min", "min"), ("offset_max", "max")])
     return SegmentRef(
         **dict(file),
         min_event_time=pc.min(spans["event_time_min"]).value,
         max_event_time=pc.max(spans["event_time_max"]).value,
         flags=_latest(spans, "event_time_max"),
         offsets={topic: (first, last) for topic, first, last in zip(*offsets.to_pydict().values(), strict=True)},
+        has_carried=len(own) < len(spans),
     )
 
 
@@ -157,7 +160,10 @@ def write_again(
         if which(file):
             schema, write = (SEGMENT, write_segment) if isinstance(file, SegmentRef) else (RESIDUE, write_residue)
             rows = stored(file, storage.source(file)).tables(schema.names)
-            found.append(write(storage, map(rest, rows), stamp, part))
+            written = write(storage, map(rest, rows), stamp, part)
+            if written is not None and isinstance(file, SegmentRef):
+                written = written.model_copy(update={"awaits_close": file.awaits_close})
+            found.append(written)
         else:
             found.append(file)
     return tuple(filter(None, found))

@@ -4,13 +4,15 @@ A table has a directory for each day (UTC), `tables/<table>/dt=YYYY-MM-DD/`. Its
 and never change; a compaction replaces many by one. The metadata of a file names the checkpoint that wrote it.
 """
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.durations import DAY
@@ -37,6 +39,7 @@ def _like_events(*names: str) -> list[pa.Field]:
 
 
 _PARTITION: Final = _must("partition", pa.int32())
+_GENERATION: Final = pa.field("generation", pa.int32())  # files of formats 1 and 2 lack it
 _NUMBERS: Final = pa.map_(_text, pa.float64())
 
 FACTS: Final = pa.schema(
@@ -71,6 +74,7 @@ EVENTS: Final = pa.schema(
         *_like_events(*DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
         *_like_events("contract_version", "trace_id"),
         *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
+        _GENERATION,
     ]
 )
 
@@ -84,6 +88,7 @@ UNJOINED: Final = pa.schema(
         *(pa.field(name, _text) for name in ("kind", "event")),
         *_like_events("values", *DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
         *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
+        _GENERATION,
     ]
 )
 
@@ -94,6 +99,7 @@ REFUSED: Final = pa.schema(
         *_like_events("offset", "record_time"),
         *(pa.field(name, _text) for name in ("flag_key", "variation", "unit_id")),
         pa.field("event_time", TIMESTAMP),
+        _GENERATION,
     ]
 )
 
@@ -104,6 +110,7 @@ UNIT_EVENTS: Final = pa.schema(
         *_like_events("guardrail", "severity", "confirmed", "attributes", "topic"),
         _PARTITION,
         *_like_events("offset", "record_time"),
+        _GENERATION,
     ]
 )
 
@@ -156,6 +163,45 @@ def staged_file(table: str, name: str, written: StoredFile, index: FileIndex) ->
     """Return a new table file that will be published under this name."""
     fields = {"table": table, "name": name, "staged": written.name, "columns": len(TABLES[table])}
     return FileRef(**dict(written) | fields | index.fields())
+
+
+def table_source(storage: Storage, file: FileRef) -> str:
+    """Return the local path of a table file, which is still under its staged name until its writer publishes it."""
+    try:
+        return storage.source(file)
+    except FileNotFoundError:
+        if file.staged is None:
+            raise
+        return storage.source(file.model_copy(update={"name": file.staged}))
+
+
+def read_table_file(storage: Storage, file: FileRef, columns: Iterable[str]) -> Iterator[pa.Table]:
+    """Yield a file's rows by row group, with those of the columns that its table has.
+
+    Columns that an older file lacks are null, except `generation`, which is 1.
+    """
+    schema = TABLES[file.table]
+    wanted = [name for name in columns if name in schema.names]
+    source = pq.ParquetFile(table_source(storage, file))
+    present = [name for name in wanted if name in source.schema_arrow.names]
+    for group in range(source.num_row_groups):
+        rows = source.read_row_group(group, present)
+        for name in set(wanted) - set(present):
+            default = pa.scalar(1 if name == "generation" else None, schema.field(name).type)
+            rows = rows.append_column(name, pa.repeat(default, len(rows)))
+        yield rows.select(wanted)
+
+
+def edits_of(name: str) -> int:
+    """Return how often rows were deleted or changed in a table file and in those that it was merged from."""
+    match = re.search(r"\.e(\d+)\.parquet$", name)
+    return int(match[1]) if match else 0
+
+
+def replacement_name(replaced: str, stem: str, edits: int) -> str:
+    """Return the name of a table file that replaces another. The Delta export reads the edits from it."""
+    directory = replaced.rpartition("/")[0]
+    return f"{directory}/{stem}.e{edits}.parquet" if edits else f"{directory}/{stem}.parquet"
 
 
 def day_of(file: FileRef) -> int:

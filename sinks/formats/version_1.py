@@ -29,7 +29,8 @@ MISSING: Final[Mapping[str, Mapping[str, str]]] = {
         "failures": "0",
         "partition": f"regexp_extract(filename, '{_WRITER}', 1)::INTEGER",
         "checkpoint": f"regexp_extract(filename, '{_WRITER}', 2)::BIGINT",
-    }
+    },
+    **{table: {"generation": "1"} for table in ("events", "unjoined", "refused", "unit_events")},  # also in version 2
 }
 """The values of columns that some table files lack, in DuckDB's SQL."""
 

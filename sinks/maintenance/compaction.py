@@ -31,8 +31,8 @@ from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import version_1
 from sinks.formats.file_index import FileIndex
-from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of
-from sinks.formats.tables import ORDERS, TABLES, day_of, staged_file
+from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of, writer_partition
+from sinks.formats.tables import ORDERS, TABLES, day_of, edits_of, replacement_name, staged_file
 from sinks.maintenance.rewriting import NewFiles, Rewriter
 from sinks.query.sql_text import literal, parquet_rows, quoted, selected
 from sinks.storage import WAY_OUT, Storage, parallel
@@ -67,11 +67,11 @@ def groups_to_merge(files: Iterable[FileRef], through: int, fewest: int = FEWEST
     Tables by day of arrival may get a file from each checkpoint, so theirs are merged on the same day, too. Files that
     lack columns are written again, of any day, size and number.
     """
-    days: dict[tuple[int, str], list[FileRef]] = {}
+    days: dict[tuple[int, str, int], list[FileRef]] = {}
     for file in files:
-        days.setdefault((day_of(file), file.table), []).append(file)
+        days.setdefault((day_of(file), file.table, writer_partition(file.name)), []).append(file)
     groups = []
-    for (day, table), found in sorted(days.items()):
+    for (day, table, _), found in sorted(days.items()):
         if narrow := [file for file in found if lacks_columns(file)]:
             groups.append(_smallest(narrow))
         elif ORDERS[table].day == "record_time" or day + DAY <= through:
@@ -172,7 +172,7 @@ def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> 
     sources = parallel(storage.source, files)
     own = stamp_in_place_of({file.name: source for file, source in zip(files, sources, strict=True)}, stamp)
     directory = first.name.rpartition("/")[0]
-    staged = f"{stamp.staging}.{first.table}.{directory.rpartition('=')[2]}.parquet"
+    staged = f"{stamp.staging}.{first.table}.{directory.rpartition('=')[2]}.{own.partition}.parquet"
     rows, expected = 0, sum(file.rows for file in files)
     index = FileIndex()
     with (
@@ -186,7 +186,8 @@ def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> 
             rows += len(some)
     if rows != expected:
         raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {WAY_OUT}")
-    return staged_file(first.table, f"{directory}/{own.file}.parquet", sink.file(staged, rows), index)
+    name = replacement_name(first.name, own.file, sum(edits_of(file.name) for file in files))
+    return staged_file(first.table, name, sink.file(staged, rows), index)
 
 
 def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Iterator[pa.Table]:

@@ -15,11 +15,10 @@ from deltalake.exceptions import DeltaError
 from deltalake.transaction import AddAction, RemoveAction
 
 from contracts.errors import StorageUnavailable
-from contracts.times import format_time
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import newest_manifests, read_lake
 from sinks.committing.manifest import FileRef
-from sinks.formats.tables import TABLES
+from sinks.formats.tables import TABLES, edits_of
 from sinks.storage import Storage, one_line, open_storage
 
 _OPTIONS: Final = {
@@ -64,39 +63,47 @@ def _updates(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
     }
     manifests = newest_manifests(storage)
     files = [file for manifest in manifests for file in table_files(storage, manifest)]
-    horizons = [horizon for manifest in manifests for horizon in manifest.horizons.values()]
     for table, place in places.items():
         named = {file.name.removeprefix(f"tables/{table}/"): file for file in files if file.table == table}
-        kind = "facts_since" if table == "facts" else "events_since"
         if named and table not in logs:
             logs[table] = DeltaTable.create(
                 place, _schema(table), partition_by=["dt"], storage_options=_OPTIONS, configuration=_TABLE
             )
         if table in logs:
-            since = max((getattr(horizon, kind) for horizon in horizons), default=0)
-            yield _update(table, logs[table], named, now, since)
+            yield _update(table, logs[table], named, now)
 
 
-def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int, since: int) -> LogChange:
-    """Make the log of a table name these files. Days before `since` (µs) were deleted because of their age."""
-    first = f"dt={format_time(since)[:10]}"  # names begin with the day; streams over the table skip older ones
+def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int) -> LogChange:
+    """Make the log of a table name these files."""
     schema = _schema(table)
-    changed = log.schema() != schema  # by a new version of this software: then the log names all files again
-    listed = {} if changed else _listed(log)
-    rows = {name: file.rows for name, file in files.items()}
-    merged = _merged(listed, rows)  # streams over the table skip these
-    added = [
-        AddAction(name, file.size, _day(name), now, name not in merged, json.dumps({"numRecords": file.rows}))
-        for name, file in sorted(files.items())
-        if name not in listed
-    ]
-    removed = [
-        RemoveAction(name, name not in merged and name >= first, now, size=0, partition_values=_day(name))
-        for name in sorted(listed.keys() - files.keys())
-    ]
-    if added or removed:
-        mode = "overwrite" if changed else "append"
-        log.create_write_transaction([*added, *removed], mode, schema, partition_by=["dt"])
+    has_new_schema = log.schema() != schema  # after an upgrade; then the log names all files again
+    listed = {} if has_new_schema else _listed(log)
+    added = files.keys() - listed.keys()
+    removed = listed.keys() - files.keys()
+
+    def commit(names: set[str], *, changes_data: bool) -> None:
+        actions: list[AddAction | RemoveAction] = []
+        for name in sorted(names & added):
+            statistics = json.dumps({"numRecords": files[name].rows})
+            actions.append(AddAction(name, files[name].size, _day(name), now, changes_data, statistics))
+        actions += [
+            RemoveAction(name, changes_data, now, size=0, partition_values=_day(name))
+            for name in sorted(names & removed)
+        ]
+        if actions:
+            mode = "overwrite" if has_new_schema else "append"
+            log.create_write_transaction(actions, mode, schema, partition_by=["dt"])
+            log.update_incremental()
+
+    # Streaming readers skip or refuse whole commits, so each kind of change has its own.
+    replacements = _replacements(removed, added)
+    merged = _merged(removed, replacements, {**listed, **{name: file.rows for name, file in files.items()}})
+    rewritten_places = {_place(name) for name in added - merged} & {_place(name) for name in removed - merged}
+    rewritten = {name for name in (removed | replacements) - merged if _place(name) in rewritten_places}
+    commit(merged, changes_data=False)
+    commit(removed - merged - rewritten, changes_data=True)
+    commit(rewritten, changes_data=True)
+    commit(added - merged - rewritten, changes_data=True)
     return LogChange(table, len(added), len(removed))
 
 
@@ -106,21 +113,30 @@ def _listed(log: DeltaTable) -> dict[str, int]:
     return dict(zip(actions["path"].to_pylist(), actions["num_records"].to_pylist(), strict=True))
 
 
-def _merged(old: Mapping[str, int], new: Mapping[str, int]) -> set[str]:
-    """Return the files that differ only because small ones were merged, given the rows of each file.
+def _replacements(removed: set[str], added: set[str]) -> set[str]:
+    """Return the added files that may have rows of removed ones.
 
-    A merged file has the checkpoint of its newest source in its name: if the log had that source, it had the others
-    too. Where merged files have rows that the log never had, streams cannot continue.
+    A replacement has the checkpoint of its newest source in its name. If the log never had that source, the file cannot
+    be told from new ones of its day and partition.
     """
-    removed, added = old.keys() - new.keys(), new.keys() - old.keys()
-    newest = {_checkpoint(name) for name in removed}
-    results = {name for name in added if _checkpoint(name) in newest}
-    missing = Counter[str]()  # rows, by day and partition
-    for name in removed:
-        missing[_place(name)] += old[name]
-    for name in results:
-        missing[_place(name)] -= new[name]
-    return {name for name in removed | results if not missing[_place(name)]}
+    replaced_checkpoints = {_checkpoint(name) for name in removed}
+    known = {name for name in added if _checkpoint(name) in replaced_checkpoints}
+    unclear_places = {_place(name) for name in removed} - {_place(name) for name in known}
+    return known | {name for name in added if _place(name) in unclear_places}
+
+
+def _merged(removed: set[str], replacements: set[str], rows: Mapping[str, int]) -> set[str]:
+    """Return the files of those days and partitions whose replacements have exactly the rows of the removed files."""
+    replaced_checkpoints = {_checkpoint(name) for name in removed}
+    changed = {_place(name) for name in replacements if _checkpoint(name) not in replaced_checkpoints}
+    for measure in (rows.__getitem__, edits_of):
+        balance = Counter[str]()
+        for name in removed:
+            balance[_place(name)] += measure(name)
+        for name in replacements:
+            balance[_place(name)] -= measure(name)
+        changed |= {place for place, difference in balance.items() if difference}
+    return {name for name in removed | replacements if _place(name) not in changed}
 
 
 def _checkpoint(name: str) -> str:

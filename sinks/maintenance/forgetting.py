@@ -1,4 +1,4 @@
-"""Removes the rows of some units from the lake, while workers write it and others read it.
+"""Removes the rows of some units from a partition, while workers write it and others read it.
 
 Each partition that has rows of them gets one commit, which replaces the table files, segments and residue with such
 rows (see `sinks.maintenance.rewriting`). A worker that owns the partition is fenced once, and reads again what it had
@@ -8,9 +8,11 @@ Files never change, so the new table files are made first, in a temporary direct
 however much there is to rewrite.
 """
 
+import zlib
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from shutil import copyfileobj
 from typing import Any, Final
@@ -18,35 +20,42 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
 from contracts.errors import Fenced, LakeError, StorageUnavailable
 from sinks.committing.archives import table_files
 from sinks.committing.commit import fencing, recover
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
+from sinks.formats.arrays import Booleans, times
 from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of
-from sinks.formats.segments import write_again
-from sinks.formats.tables import TABLES
-from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter, are_among
+from sinks.formats.positions import POSITION, Offsets, are_among, with_positions
+from sinks.formats.segments import RESIDUE, SEGMENT, stored, write_again
+from sinks.formats.tables import TABLES, edits_of, read_table_file, replacement_name
+from sinks.maintenance.mentions import Mention, Mentions
+from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter
 from sinks.storage import Sink, Storage, StoredFile, parallel
 from sinks.storage.file_cache import FileCache
 
 _TRIES: Final = 100  # to commit before a busy worker does; each takes about a second
 _PIECE_BYTES: Final = 1 << 20
+_COUNTED: Final = frozenset({*POSITION, "unit_id", "reason", "event_time", "last_exposure_at"})
 
 
 @dataclass(slots=True)
 class RowsOfUnits:
     """What a partition has of the units."""
 
-    units: set[str] = field(default_factory=set)
-    """Those that have rows."""
+    units: dict[str, int] = field(default_factory=dict)
+    """Those that have rows, each with its latest event time."""
     files: set[str] = field(default_factory=set)
-    """The names of all files that have such rows."""
+    """The names of all files that have to change."""
     removal: Removed = field(default_factory=Removed)
     renamed: Counter[str] = field(default_factory=Counter)
     """The number of rows that stay without their unit, by fate."""
+    erased: Counter[Mention] = field(default_factory=Counter)
+    """The number of other units' rows in which a pseudonym replaces an ID."""
+    remaining: set[Mention] = field(default_factory=set)
+    """The mentions that cannot be replaced."""
 
     @property
     def removed(self) -> Counter[str]:
@@ -54,168 +63,239 @@ class RowsOfUnits:
         return self.removal.rows
 
     def add(self, other: "RowsOfUnits") -> None:
-        """Add the numbers of another partition."""
+        """Add the numbers of another partition or file."""
         self.units |= other.units
         self.removal.rows += other.removed
         self.renamed += other.renamed
+        self.erased += other.erased
+        self.remaining |= other.remaining
 
 
+@dataclass(slots=True)
+class _FileHits:
+    """What one file has of the units."""
+
+    rows: list[pa.Table] = field(default_factory=list)
+    """Their own rows, with the columns `_COUNTED`."""
+    mentions: RowsOfUnits = field(default_factory=RowsOfUnits)
+
+
+@dataclass
 class Forgetter:
     """Removes the same units from any partition. It remembers which files have none, so repeating a call is quick."""
 
-    def __init__(  # noqa: PLR0913 - what the command provides, one argument each
-        self,
-        storage: Storage,
-        units: Collection[str],
-        *,
-        clock: Callable[[], int],
-        new_id: Callable[[], str],
-        rename: Callable[[str], str] | None = None,
-        on_step: Callable[[str], None] = lambda _: None,
-    ) -> None:
-        """`clock`, `new_id` and `on_step` are as for a `Checkpointer`, with `steps("forget")`.
+    storage: Storage
+    units: Collection[str]
+    _: KW_ONLY
+    clock: Callable[[], int]
+    new_id: Callable[[], str]
+    rename: Callable[[str], str] | None = None
+    """Returns another ID for a unit. With it, all rows of tables stay under that ID."""
+    mentions: Mentions | None = None
+    """Replaces the IDs in the rows that stay."""
+    unjoined: Offsets = field(default_factory=dict)
+    """Single unjoined records to remove as well."""
+    rule: str = "forget"
+    """How the view `removals` names the deletion."""
+    on_found: Callable[[RowsOfUnits], None] = lambda _: None
+    """Called before a partition is changed."""
+    on_step: Callable[[str], None] = lambda _: None
+    """Called with each of `steps("forget")` as it begins."""
 
-        With `rename`, which returns another ID for a unit, all rows of tables stay under that ID.
-        """
-        self._storage = storage
-        self._units = pa.array(sorted(units), pa.string())
-        self._rename = rename
-        self._rewriter = Rewriter(storage, "forget", clock, new_id, on_step)
-        self._found: dict[str, pa.Table] = {}  # by file: the units' rows, without most columns
-        self._others: dict[str, FileRef] = {}  # by table file: the new one, staged in `_scratch`
+    def __post_init__(self) -> None:
+        """Start without knowledge of any file."""
+        self._unit_set = pa.array(sorted(self.units), pa.string())
+        self._rewriter = Rewriter(self.storage, "forget", self.clock, self.new_id, self.on_step)
+        self._hits: dict[str, _FileHits] = {}  # by file
+        self._replacements: dict[str, FileRef] = {}  # by table file: the new one, staged in `_scratch`
         self._scratch = FileCache(most_bytes=2**62)
 
     def find(self, manifest: Manifest) -> RowsOfUnits:
         """Return what a partition has of the units. Raises FileNotFoundError if workers have replaced a file."""
-        files = [*table_files(self._storage, manifest), *manifest.segments, *manifest.residue]
-        found = [(file, rows) for file, rows in zip(files, parallel(self._rows_in, files), strict=True) if len(rows)]
-        units = {unit for _, rows in found for unit in rows["unit_id"].unique().to_pylist()}
+        tables = [file for file in table_files(self.storage, manifest) if self.units or file.table == "unjoined"]
+        files = [*tables, *manifest.segments, *manifest.residue]
+        found = RowsOfUnits()
+        for file, hits in zip(files, parallel(partial(self._search, manifest), files), strict=True):
+            found.add(hits.mentions)
+            if hits.rows or hits.mentions.erased:
+                found.files.add(file.name)
+            for rows in hits.rows:
+                _note_latest_times(rows, found.units)
+
         decided = Removed()
-        for file, rows in found:
-            if isinstance(file, FileRef):
-                decided.add(rows, file.table)
-        offsets = decided.offsets()
-        removal, renamed = (Removed(), decided.rows) if self._rename else (decided, Counter[str]())
-        for file, rows in found:
-            if isinstance(file, SegmentRef):  # it also has events that were decided since
-                removal.add(rows.filter(pa.array(~are_among(rows, offsets))))
-        return RowsOfUnits(units, {file.name for file, _ in found}, removal, renamed)
+        for table_file in tables:
+            for rows in self._hits[table_file.name].rows:
+                decided.add(rows, table_file.table)
+        decided_offsets = decided.offsets()
+        if self.rename:
+            found.renamed = decided.rows
+        else:
+            found.removal = decided
+
+        for segment in manifest.segments:  # they also have events that were decided since
+            for rows in self._hits[segment.name].rows:
+                found.removal.add(rows.filter(pa.array(~are_among(rows, decided_offsets))))
+        return found
 
     def forget(self, partition: int) -> RowsOfUnits:
         """Remove the units from a partition; return what it had of them.
 
-        After an error, call it again with a new instance. Raises LakeError if an older version writes the partition.
+        After an error, call it again with a new instance. Raises LakeError if the partition cannot be changed now.
         """
-        for tries in range(1, _TRIES + 1):
-            base = recover(self._storage, partition)
-            if base is None:
-                break
-            if base.schema_version != SCHEMA_VERSION:
-                raise LakeError(
-                    f"partition {partition} was written by an older version; start a new worker, then run this again"
-                )
-            try:
-                with fencing(self._storage, base):
-                    found = self.find(base)
-                if found.files:
-                    self._rewriter.rewrite(base, partial(self._without_units, base, found))
-            except Fenced:
-                if tries == _TRIES:
-                    raise
-                continue
-            return found
-        return RowsOfUnits()
+        for _ in range(_TRIES - 1):
+            with suppress(Fenced):
+                return self._attempt(partition)
+        return self._attempt(partition)
 
-    def _without_units(self, base: Manifest, found: RowsOfUnits, files: Sequence[FileRef]) -> NewFiles:
+    def _attempt(self, partition: int) -> RowsOfUnits:
+        base = recover(self.storage, partition)
+        if base is None:
+            return RowsOfUnits()
+        if base.schema_version != SCHEMA_VERSION:
+            raise LakeError(
+                f"partition {partition} was written by an older version; start a new worker, then run this again"
+            )
+        if base.sealed:
+            raise LakeError("a change of topics has not finished; run evidence topics adopt, then this again")
+
+        with fencing(self.storage, base):
+            found = self.find(base)
+        if found.files:
+            self.on_found(found)
+            self._rewriter.rewrite(base, partial(self._write_files, base, found))
+        elif self.mentions:  # retired segments have keys and raw records, which the tables lack
+            self.storage.delete(*(file.name for file in base.retired if file.name.startswith("segments/")))
+        return found
+
+    # Searching
+
+    def _search(self, manifest: Manifest, file: StoredFile) -> _FileHits:
+        if file.name not in self._hits:
+            hits = _FileHits()
+            for rows in self._read(manifest, file):
+                is_chosen = self._are_chosen(rows)
+                if is_chosen.any():
+                    columns = [name for name in rows.column_names if name in _COUNTED]
+                    hits.rows.append(rows.select(columns).filter(pa.array(is_chosen)))
+                self._note_mentions(rows, is_chosen, hits.mentions)
+            self._hits[file.name] = hits
+        return self._hits[file.name]
+
+    def _note_mentions(self, rows: pa.Table, is_chosen: Booleans, found: RowsOfUnits) -> None:
+        if self.mentions is None:
+            return
+        for row in rows.filter(pa.array(self.mentions.candidates(rows) & ~is_chosen)).to_pylist():
+            if before := self.mentions.in_row(row):
+                after = self.mentions.in_row(self.mentions.erase_row(row))
+                found.erased.update(before - after)
+                found.remaining |= after
+
+    def _read(self, manifest: Manifest, file: StoredFile) -> Iterator[pa.Table]:
+        if isinstance(file, FileRef):
+            yield from read_table_file(self.storage, file, TABLES[file.table].names)
+        elif isinstance(file, SegmentRef):
+            for rows in stored(file, self.storage.source(file)).tables(SEGMENT.names):
+                yield with_positions(rows, manifest.generation, manifest.partition)
+        else:
+            yield from stored(file, self.storage.source(file)).tables(RESIDUE.names)
+
+    def _are_chosen(self, rows: pa.Table) -> Booleans:
+        is_chosen: Booleans = pc.is_in(rows["unit_id"], self._unit_set).to_numpy()
+        if self.unjoined and "offset" in rows.column_names:
+            return is_chosen | are_among(rows, self.unjoined)
+        return is_chosen
+
+    # Rewriting
+
+    def _write_files(self, base: Manifest, found: RowsOfUnits, files: Sequence[FileRef]) -> NewFiles:
         stamp = self._rewriter.stage(base)
-        new = [self._new_file(file, stamp) for file in files if file.name in found.files]
+        replacements = [self._write_replacement(base, file, stamp) for file in files if file.name in found.files]
 
-        def others(rows: pa.Table) -> pa.Table:
-            return rows.filter(pc.invert(self._are_units(rows)))
+        def clean_events(rows: pa.Table) -> pa.Table:
+            return self._drop_chosen(with_positions(rows, base.generation, base.partition)).select(SEGMENT.names)
 
         def is_concerned(file: StoredFile) -> bool:
             return file.name in found.files
 
-        segments = write_again(self._storage, base.segments, stamp, is_concerned, others)
-        residue = write_again(self._storage, base.residue, stamp, is_concerned, others)
-        stay = (file for file in files if file.name not in found.files)
-        changed = [*stay, *(self._staged(file, stamp) for file in new if file.rows)]
-        return NewFiles(stamp, segments, residue, changed, {"forget": found.removal})
+        segments = write_again(self.storage, base.segments, stamp, is_concerned, clean_events)
+        residue = write_again(self.storage, base.residue, stamp, is_concerned, self._drop_chosen)
+        tables = [file for file in files if not is_concerned(file)]
+        tables += [self._upload(file, stamp) for file in replacements if file.rows]
+        return NewFiles(stamp, segments, residue, tables, {self.rule: found.removal})
 
-    def _rows_in(self, file: StoredFile) -> pa.Table:
-        """Return those columns of the units' rows in a file that `find` needs."""
-        if file.name not in self._found:
-            kind = "parquet" if file.name.endswith(".parquet") else "ipc"
-            rows = ds.dataset(self._source(file), format=kind)
-            names = [name for name in ("unit_id", "topic", "offset", "reason") if name in rows.schema.names]
-            if "unit_id" in names:
-                self._found[file.name] = rows.to_table(names, ds.field("unit_id").isin(self._units))
-            else:  # earlier versions did not know that of refused records
-                self._found[file.name] = pa.table({})
-        return self._found[file.name]
+    def _write_replacement(self, base: Manifest, file: FileRef, stamp: Stamp) -> FileRef:
+        """Write what stays of a table file to the scratch, and return the new file; it may have no rows."""
+        if file.name in self._replacements:
+            return self._replacements[file.name]
 
-    def _source(self, file: StoredFile) -> str:
-        """Return the source of a file; a table file is where it was staged until its worker has published it."""
-        try:
-            return self._storage.source(file)
-        except FileNotFoundError:
-            staged = getattr(file, "staged", None)
-            if staged is None:
-                raise
-            return self._storage.source(file.model_copy(update={"name": staged}))
+        path = self.storage.source(file)
+        schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
+        own_stamp = stamp_in_place_of({file.name: path}, stamp)
+        part = len(self._replacements)
+        count = 0
+        with self._scratch.adding(f"{part}.parquet") as copy:
+            sink = Sink(copy.write)
+            with parquet_writer(sink, schema, own_stamp) as writer:
+                for rows in self._read(base, file):
+                    kept = self._rename_chosen(rows, self.rename) if self.rename else self._drop_chosen(rows)
+                    writer.write_table(kept.select(schema.names).cast(schema), row_group_size=ROW_GROUP_ROWS)
+                    count += len(kept)
 
-    def _new_file(self, file: FileRef, stamp: Stamp) -> FileRef:
-        """Return a table file with what is to stay of another, written to the scratch; it may have no rows."""
-        if file.name not in self._others:
-            place = self._storage.source(file)
-            source, number, rows = pq.ParquetFile(place), len(self._others), 0
-            schema = pa.schema([TABLES[file.table].field(name) for name in source.schema_arrow.names])
-            own = stamp_in_place_of({file.name: place}, stamp)
-            staged = f"{number}.parquet"
-            with self._scratch.adding(staged) as copy:
-                sink = Sink(copy.write)
-                with parquet_writer(sink, schema, own) as writer:
-                    for group in range(source.num_row_groups):
-                        some = self._remaining(source.read_row_group(group).cast(schema))
-                        writer.write_table(some, row_group_size=ROW_GROUP_ROWS)
-                        rows += len(some)
-            written = sink.file(f"{file.name.rpartition('/')[0]}/{own.file}.{number}.parquet", rows)
-            self._others[file.name] = file.model_copy(update={**dict(written), "staged": staged})
-        return self._others[file.name]
+        name = replacement_name(file.name, f"{own_stamp.file}.{part}", edits_of(file.name) + 1)
+        replacement = file.model_copy(update={**dict(sink.file(name, count)), "staged": f"{part}.parquet"})
+        self._replacements[file.name] = replacement
+        return replacement
 
-    def _staged(self, file: FileRef, stamp: Stamp) -> FileRef:
+    def _upload(self, file: FileRef, stamp: Stamp) -> FileRef:
         """Copy a new table file from the scratch to the lake."""
-        staged, path = f"{stamp.staging}.{file.staged}", self._scratch.path(str(file.staged))
+        path = self._scratch.path(str(file.staged))
         if path is None:
             raise StorageUnavailable("a temporary file was deleted while the command ran; run it again")
-        with path.open("rb") as copy, self._storage.write(staged) as sink:
+        staged = f"{stamp.staging}.{file.staged}"
+        with path.open("rb") as copy, self.storage.write(staged) as sink:
             copyfileobj(copy, sink, _PIECE_BYTES)
         return file.model_copy(update={"staged": staged})
 
-    def _remaining(self, rows: pa.Table) -> pa.Table:
-        """Return what is to stay of some rows, in their order."""
-        are_units = self._are_units(rows)
-        others = rows.filter(pc.invert(are_units))
-        if self._rename is None:
-            return others
-        names = {unit: self._rename(unit) for unit in self._units.to_pylist()}
-        renamed = [_renamed(row, names, self._rename) for row in rows.filter(are_units).to_pylist()]
-        order = np.argsort(are_units.to_numpy(), kind="stable")  # the others come first
-        both = pa.concat_tables([others, pa.Table.from_pylist(renamed, rows.schema)])
-        return both.take(pa.array(np.argsort(order)))
+    def _drop_chosen(self, rows: pa.Table) -> pa.Table:
+        return self._erase_mentions(rows.filter(pa.array(~self._are_chosen(rows))))
 
-    def _are_units(self, rows: pa.Table) -> pa.ChunkedArray:
-        return pc.is_in(rows["unit_id"], value_set=self._units)
+    def _rename_chosen(self, rows: pa.Table, rename: Callable[[str], str]) -> pa.Table:
+        return self._erase_mentions(_edit_rows(rows, self._are_chosen(rows), partial(_rename_row, self.units, rename)))
+
+    def _erase_mentions(self, rows: pa.Table) -> pa.Table:
+        if self.mentions is None or not len(rows):
+            return rows
+        return _edit_rows(rows, self.mentions.candidates(rows), self.mentions.erase_row)
 
 
-def _renamed(row: dict[str, Any], names: Mapping[str, str], rename: Callable[[str], str]) -> dict[str, Any]:
+def _note_latest_times(rows: pa.Table, latest: dict[str, int]) -> None:
+    column = next((name for name in ("event_time", "last_exposure_at") if name in rows.column_names), None)
+    event_times = times(rows[column].fill_null(0)).tolist() if column else [0] * len(rows)
+    for unit, time in zip(rows["unit_id"].to_pylist(), event_times, strict=True):
+        latest[unit] = max(time, latest.get(unit, 0))
+
+
+def _edit_rows(rows: pa.Table, chosen: Booleans, edit: Callable[[dict[str, Any]], dict[str, Any]]) -> pa.Table:
+    """Return all rows in their order, with the chosen ones edited."""
+    if not chosen.any():
+        return rows
+    edited = pa.Table.from_pylist([*map(edit, rows.filter(pa.array(chosen)).to_pylist())], rows.schema)
+    order = np.arange(len(rows))
+    order[chosen] = len(rows) + np.arange(len(edited))
+    return pa.concat_tables([rows, edited]).unify_dictionaries().take(pa.array(order))
+
+
+def _rename_row(units: Collection[str], rename: Callable[[str], str], row: dict[str, Any]) -> dict[str, Any]:
     """Return a row under another unit ID, without what else leads to the unit."""
     if row.get("attributes") is not None:
-        row["attributes"] = [(name, names.get(value, value)) for name, value in row["attributes"]]
-    if row.get("event_id") is not None:  # equal ones count once
+        row["attributes"] = [(name, rename(value) if value in units else value) for name, value in row["attributes"]]
+    # Duplicates are found by these two, so equal values stay equal.
+    if row.get("event_id") is not None:
         row["event_id"] = rename(row["event_id"])
+    if row.get("checksum") is not None:
+        row["checksum"] = zlib.crc32(rename(str(row["checksum"])).encode()) - 2**31
     if "trace_id" in row:
         row["trace_id"] = None
     if "value" in row:  # the text of an unjoined record
         row["value"] = ""
-    return row | {"unit_id": names[row["unit_id"]]}
+    return row | {"unit_id": rename(row["unit_id"])}

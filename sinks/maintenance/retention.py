@@ -11,15 +11,15 @@ from itertools import groupby
 from typing import Final
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from contracts.durations import DAY
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import times
+from sinks.formats.positions import POSITION, are_among, with_positions
 from sinks.formats.segments import write_again
-from sinks.formats.tables import TABLES, day_of
-from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter, are_among
+from sinks.formats.tables import TABLES, day_of, read_table_file
+from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter
 from sinks.storage import Storage
 
 _ROUND_ROWS: Final = 10_000_000
@@ -81,9 +81,8 @@ class Retention:
         events, facts = Removed(), Removed()
         flags: dict[str, set[str]] = {"events": set(), "facts": set()}
         for file in expired:
-            source = pq.ParquetFile(self._storage.source(file))
-            wanted = {"topic", "offset", "reason", "flag_key", *(_NAMES if file.table == "unit_events" else ())}
-            rows = source.read([name for name in source.schema_arrow.names if name in wanted])
+            wanted = [*POSITION, "reason", "flag_key", *(_NAMES if file.table == "unit_events" else ())]
+            rows = pa.concat_tables(read_table_file(self._storage, file, wanted))
             (facts if file.table == "facts" else events).add(rows, file.table)
             if file.table in flags:
                 flags[file.table].update(rows["flag_key"].unique().to_pylist())
@@ -93,15 +92,19 @@ class Retention:
         gone = events.offsets()
 
         def has_old(segment: SegmentRef) -> bool:
-            return segment.min_event_time < too_old or any(
-                topic in gone and first <= gone[topic][-1] and last >= gone[topic][0]
-                for topic, (first, last) in segment.offsets.items()
+            if segment.min_event_time < too_old or segment.has_carried:
+                return True
+            spans = {base.log(topic): span for topic, span in segment.offsets.items()}
+            return any(
+                log in gone and first <= gone[log][-1] and last >= gone[log][0] for log, (first, last) in spans.items()
             )
 
         def young(rows: pa.Table) -> pa.Table:
             """Return the events that stay. Decided ones go with their rows in tables: else they would be open again."""
-            is_gone, is_old = are_among(rows, gone), times(rows["event_time"]) < too_old
-            events.add(rows.filter(pa.array(is_old & ~is_gone)))
+            records = with_positions(rows, base.generation, base.partition)
+            is_gone = are_among(records, gone)
+            is_old = times(rows["event_time"]) < too_old
+            events.add(records.filter(pa.array(is_old & ~is_gone)))
             return rows.filter(pa.array(~(is_old | is_gone)))
 
         return NewFiles(
@@ -111,13 +114,15 @@ class Retention:
                 self._storage,
                 base.residue,
                 stamp,
-                lambda _: bool(facts.rows),
+                # In a later generation, the fact of a closed window may be in the files of another partition.
+                lambda _: bool(facts.rows) or (base.generation > 1 and "facts" in since),
                 lambda windows: windows.filter(pa.array(times(windows["window_start"]) >= since["facts"])),
             ),
             files=[file for file in files if file.name not in old],
             removed={"EVIDENCE_KEEP_EVENTS": events, "EVIDENCE_KEEP_FACTS": facts},
             fields={
                 "deleted_names": tuple(sorted(names)),
+                "expired_before": max(base.expired_before, since.get("events", 0)),
                 "horizons": {
                     flag: horizon.model_copy(
                         update={f"{table}_since": since[table] for table, some in flags.items() if flag in some}

@@ -17,13 +17,13 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from sinks.committing.archives import archived, table_files
+from sinks.committing.archives import add_ranges, archived, table_files
 from sinks.committing.commit import COMMIT_STEPS, Committer, fencing, stage_marker, sweep
-from sinks.committing.manifest import FileRef, Manifest, Range, Removal, ResidueRef, SegmentRef, merged
-from sinks.formats.arrays import Booleans, Integers
+from sinks.committing.manifest import FileRef, Log, Manifest, Range, Removal, ResidueRef, SegmentRef, merged
+from sinks.formats.arrays import Integers
 from sinks.formats.parquet import Stamp
+from sinks.formats.positions import Offsets, as_ranges, offsets_by_log
 from sinks.storage import Storage
 
 _FATES: Final = {"facts": "facts", "events": "joined", "unit_events": "by_unit"}
@@ -41,20 +41,20 @@ class Removed:
 
     rows: Counter[str] = field(default_factory=Counter)
     """Their number by fate, as in `sinks.committing.manifest.Removal`."""
-    _offsets: dict[str, list[Integers]] = field(default_factory=lambda: defaultdict(list))
+    _offsets: dict[Log, list[Integers]] = field(default_factory=lambda: defaultdict(list))
 
     def add(self, rows: pa.Table, table: str | None = None) -> None:
-        """Add rows of a table, or open events."""
+        """Add rows of a table, or open events with their positions."""
         if not len(rows):
             return
         self.rows.update(fates_of(table, rows) if table else {"open": len(rows)})
-        if "offset" in rows.column_names:  # all but facts are records
-            for topic in rows["topic"].unique().to_pylist():
-                self._offsets[topic].append(rows.filter(pc.equal(rows["topic"], topic))["offset"].to_numpy())
+        if table != "facts":
+            for log, offsets in offsets_by_log(rows).items():
+                self._offsets[log].append(offsets)
 
-    def offsets(self) -> dict[str, Integers]:
-        """Return the offsets of the records by topic, sorted."""
-        return {topic: np.unique(np.concatenate(some)) for topic, some in self._offsets.items()}
+    def offsets(self) -> Offsets:
+        """Return the offsets of the records, sorted."""
+        return {log: np.unique(np.concatenate(parts)) for log, parts in self._offsets.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,11 +134,20 @@ class Rewriter:
             for file in manifest.retired
         )
         manifest = manifest.model_copy(update={"retired": tuple(retired)})
-        for rule, removed in change.removed.items():
+        return self._record_removals(manifest, change.removed, change.stamp)
+
+    def _record_removals(self, manifest: Manifest, by_rule: Mapping[str, Removed], stamp: Stamp) -> Manifest:
+        earlier = defaultdict[Log, list[Range]](list)
+        for rule, removed in by_rule.items():
+            current: dict[str, list[Range]] = {}
+            for log, offsets in removed.offsets().items():
+                if log.generation == manifest.generation:
+                    current[log.topic] = as_ranges(offsets)
+                else:
+                    earlier[log] += as_ranges(offsets)
             if removed.rows:
-                offsets = {topic: _ranges(some) for topic, some in removed.offsets().items()}
-                manifest = after_removal(manifest, rule, removed.rows, offsets)
-        return manifest
+                manifest = after_removal(manifest, rule, removed.rows, current)
+        return add_ranges(self._storage, manifest, "removed", earlier, stamp)
 
 
 def after_removal(
@@ -147,12 +156,12 @@ def after_removal(
     """Return a manifest that is not committed yet with the trace of removed rows.
 
     `rows` has their number by fate: `facts`, the fates of `Manifest.totals`, and `open` for events without one.
-    `offsets` has those of all records among them by topic. No segment may still have one: it would be open again.
+    `offsets` has those of this generation's records by topic. No segment may still have one: it would be open again.
     """
     ranges = {topic: merged(found) for topic, found in offsets.items()}
     totals = Counter(manifest.totals)
     totals.subtract({fate: count for fate, count in rows.items() if fate != "open"})
-    totals["removed"] += sum(following - first for found in ranges.values() for first, following in found)
+    totals["removed"] += sum(count for fate, count in rows.items() if fate != "facts")
     topics = {
         kind: topic.model_copy(update={"removed": merged([*topic.removed, *ranges.get(topic.name, ())])})
         for kind, topic in manifest.topics.items()
@@ -171,18 +180,3 @@ def fates_of(table: str, rows: pa.Table) -> dict[str, int]:
     if table in _FATES:
         return {_FATES[table]: len(rows)}
     return {f"{table}.{each['values']}": each["counts"] for each in rows["reason"].value_counts().to_pylist()}
-
-
-def are_among(rows: pa.Table, offsets: Mapping[str, Integers]) -> Booleans:
-    """Return which records have one of the offsets."""
-    found = np.zeros(len(rows), np.bool_)
-    for topic, some in offsets.items():
-        found |= pc.equal(rows["topic"], topic).to_numpy() & np.isin(rows["offset"].to_numpy(), some)
-    return found
-
-
-def _ranges(offsets: Integers) -> list[Range]:
-    """Return sorted offsets as half-open ranges."""
-    starts = np.flatnonzero(np.diff(offsets, prepend=-2) != 1)
-    ends = np.append(starts[1:], len(offsets)) - 1
-    return [*zip(offsets[starts].tolist(), (offsets[ends] + 1).tolist(), strict=True)]

@@ -18,7 +18,7 @@ from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.tables import day_of
-from sinks.storage import WAY_OUT, Storage, parallel
+from sinks.storage import Storage, parallel, way_out
 
 _MARGIN: Final = DAY
 """Records without a flag are read for this long before and after the flag's metric windows."""
@@ -61,7 +61,7 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     """Return the current snapshot of a flag, or of all flags. Opens no table file and no segment.
 
     `longest_window` (µs) is that of metrics which the lake's contracts do not have. Raises UnknownFlag, DamagedFile
-    if a segment is missing, or FilesReplaced.
+    if a segment of the flag is missing, or FilesReplaced.
     """
     manifests = newest_manifests(storage)
     contracts = stored_contracts(storage, manifests, flag)
@@ -80,7 +80,9 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
 
     existing = _list_existing(storage, files)
     if lost := [segment.name for _, segment in segments if segment.name not in existing]:
-        raise missing_error(storage, lost)
+        error = missing_error(storage, lost)
+        if flag is not None or isinstance(error, FilesReplaced):  # otherwise only queries of open events fail
+            raise error
 
     files, missing = _locate(storage, files, manifests, existing)
     return Snapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
@@ -122,7 +124,7 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
         for name in names:
             if name in named and not storage.exists(name):
                 others = f" ({len(names) - 1:,} more are missing)" if len(names) > 1 else ""
-                return DamagedFile(f"{name} is missing, manifest {manifest.seq} names it{others}; {WAY_OUT}")
+                return DamagedFile(f"{name} is missing, manifest {manifest.seq} names it{others}; {way_out(name)}")
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
 
 

@@ -36,7 +36,7 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
             for each in manifests
         ],
         "topics": [
-            dict(topic) | {"topic": topic.name, "partition": each.partition, "kind": kind}
+            dict(topic) | each.log(topic.name)._asdict() | {"kind": kind}
             for each in manifests
             for kind, topic in each.topics.items()
         ],
@@ -46,6 +46,7 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
             for removal in removals(storage, each)
             for fate, count in removal.rows.items()
         ],
+        "source.logs": [dict(span) for manifest in manifests for span in manifest.logs()],
         "gaps": [dict(gap) for manifest in manifests for gap in manifest.gaps],
         "retention": [*_retention(manifests)],
         "source.deleted_names": [
@@ -55,10 +56,8 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
 
 
 def range_table(storage: Storage, manifests: Sequence[Manifest], holds: Ranges) -> pa.Table:
-    """Return the undelivered or removed ranges of all partitions; there may be millions."""
-    found = parallel(partial(ranges, storage, holds=holds), manifests)
-    partitions = [pa.repeat(each.partition, len(some)) for each, some in zip(manifests, found, strict=True)]
-    return pa.concat_tables(found).add_column(1, "partition", pa.chunked_array(partitions))
+    """Return the undelivered, removed or lost ranges of all partitions; there may be millions."""
+    return pa.concat_tables(parallel(partial(ranges, storage, holds=holds), manifests))
 
 
 def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) -> dict[str, Rows]:

@@ -12,7 +12,13 @@ CREATE TABLE manifests (
 
 -- A row is a topic and partition, and how far it is read.
 CREATE TABLE topics (
-    topic VARCHAR, "partition" INTEGER, kind VARCHAR, first_offset BIGINT, next_offset BIGINT, closed_offset BIGINT
+    topic VARCHAR, "partition" INTEGER, kind VARCHAR, first_offset BIGINT, next_offset BIGINT, closed_offset BIGINT,
+    generation INTEGER
+);
+
+-- A row is the same, of all generations.
+CREATE TABLE source.logs (
+    generation INTEGER, topic VARCHAR, "partition" INTEGER, kind VARCHAR, first_offset BIGINT, next_offset BIGINT
 );
 
 -- A row is a fate of rows that were deleted on purpose at one time.
@@ -31,10 +37,15 @@ CREATE TABLE retention (flag_key VARCHAR, events_since TIMESTAMPTZ, facts_since 
 CREATE TABLE source.deleted_names (kind VARCHAR, name VARCHAR);
 
 -- A row is a range of offsets that Kafka returns no record for.
-CREATE TABLE source.undelivered (topic VARCHAR, "partition" INTEGER, first_offset BIGINT, next_offset BIGINT);
+CREATE TABLE source.undelivered (
+    topic VARCHAR, "partition" INTEGER, first_offset BIGINT, next_offset BIGINT, generation INTEGER
+);
 
 -- A row is a range of offsets whose records were removed on purpose.
-CREATE TABLE source.removed (topic VARCHAR, "partition" INTEGER, first_offset BIGINT, next_offset BIGINT);
+CREATE TABLE source.removed AS FROM source.undelivered;
+
+-- A row is a range of offsets in a gap.
+CREATE TABLE source.lost AS FROM source.undelivered;
 
 -- A row is a version of a contract, with its epoch and who takes part. The newest version of a flag is its last row.
 CREATE TABLE source.contracts (
@@ -63,20 +74,30 @@ LEFT JOIN source.contracts USING (contract_version);
 CREATE MACRO source.value_of(entries, name) AS list_filter(entries, lambda entry: entry.key = name)[1].value;
 
 -- A row is a record that was read and is not decided yet. Segments also hold records that were decided after they were
--- written; those are in the tables. Maps are lists of entries here, which is faster by far.
+-- written; those are in the tables. Maps are lists of entries here, which is faster by far. `partition` is the one that
+-- will decide the event; one of an earlier generation may have been read in another, its `record_partition`.
 CREATE VIEW source.open_events AS
 WITH decided AS (
-    SELECT topic, partition, "offset" FROM events WHERE "offset" >= getvariable('first_live_offset')
+    SELECT generation, topic, partition AS record_partition, "offset"
+    FROM events WHERE "offset" >= getvariable('first_live_offset')
     UNION ALL
-    SELECT topic, partition, "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
+    SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
+),
+positioned AS (
+    SELECT
+        * EXCLUDE (origin_generation, origin_partition),
+        coalesce(origin_generation, getvariable('generation')) AS generation,
+        coalesce(origin_partition, partition) AS record_partition
+    FROM source.segments
 )
-SELECT segments.*
-FROM source.segments
-ANTI JOIN decided USING (topic, partition, "offset");
+FROM positioned
+ANTI JOIN decided USING (generation, topic, record_partition, "offset");
 
 -- A row is the same, as people read it.
 CREATE VIEW open_events AS
-SELECT * REPLACE (map_from_entries(attributes) AS attributes, map_from_entries("values") AS "values")
+SELECT * EXCLUDE (record_partition) REPLACE (
+    record_partition AS partition, map_from_entries(attributes) AS attributes, map_from_entries("values") AS "values"
+)
 FROM source.open_events;
 
 -- A row is a record that belongs to a fact or is not decided yet. New records are here within a minute.
@@ -88,14 +109,14 @@ WITH recorded AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
-    topic, partition, "offset", contract_version, trace_id, model_route, cancelled
+    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation
 FROM recorded;
 
 -- A row is an exposure whose metric window is still open.
 CREATE VIEW exposures_open AS
 SELECT
     flag_key, unit_id, variation, event_time, topic, partition, "offset", event, event_id, assignment_unit, model_route,
-    prompt_version, retrieval_profile, fallback_used, failed, attributes, segments, contract_version, trace_id
+    prompt_version, retrieval_profile, fallback_used, failed, attributes, segments, contract_version, trace_id, generation
 FROM open_events
 WHERE kind = 'exposure';
 
@@ -107,39 +128,44 @@ FROM ($open_units);
 -- A row is an offset and its fate. Offsets that no committed manifest covers are left out: a worker may be writing them.
 CREATE VIEW account_offsets AS
 WITH fates AS (
-    SELECT topic, partition, "offset", 'joined' AS fate, CAST(NULL AS VARCHAR) AS reason FROM events
+    SELECT generation, topic, partition, "offset", 'joined' AS fate, CAST(NULL AS VARCHAR) AS reason FROM events
     UNION ALL
-    SELECT topic, partition, "offset", 'unjoined', reason FROM unjoined
+    SELECT generation, topic, partition, "offset", 'unjoined', reason FROM unjoined
     UNION ALL
-    SELECT topic, partition, "offset", 'refused', reason FROM refused
+    SELECT generation, topic, partition, "offset", 'refused', reason FROM refused
     UNION ALL
-    SELECT topic, partition, "offset", 'by_unit', NULL FROM unit_events
+    SELECT generation, topic, partition, "offset", 'by_unit', NULL FROM unit_events
     UNION ALL
-    SELECT topic, partition, "offset", 'open', NULL FROM open_events
+    SELECT generation, topic, partition, "offset", 'open', NULL FROM open_events
     UNION ALL
-    SELECT topic, partition, unnest(range(first_offset, next_offset)), 'undelivered', NULL FROM source.undelivered
+    SELECT generation, topic, partition, unnest(range(first_offset, next_offset)), 'undelivered', NULL FROM source.undelivered
     UNION ALL
-    SELECT topic, partition, unnest(range(first_offset, next_offset)), 'removed', NULL FROM source.removed
+    SELECT generation, topic, partition, unnest(range(first_offset, next_offset)), 'removed', NULL FROM source.removed
+    UNION ALL
+    SELECT generation, topic, partition, unnest(range(first_offset, next_offset)), 'lost', NULL FROM source.lost
 )
-SELECT fates.topic, fates.partition, fates."offset", fates.fate, fates.reason
+SELECT fates.topic, fates.partition, fates."offset", fates.fate, fates.reason, fates.generation
 FROM fates
-JOIN topics USING (topic, partition)
-WHERE fates."offset" >= topics.first_offset AND fates."offset" < topics.next_offset;
+JOIN source.logs USING (generation, topic, partition)
+WHERE fates."offset" >= logs.first_offset AND fates."offset" < logs.next_offset;
 
--- A row is a topic and partition: how many of its offsets have each fate, and how many have none.
+-- A row is a topic and partition of a generation: how many of its offsets have each fate, and how many have none.
 CREATE VIEW account AS
 WITH removed AS (
     -- These may be most of all offsets, so they are not listed one by one.
-    SELECT topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.removed GROUP BY ALL
+    SELECT generation, topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.removed GROUP BY ALL
+),
+lost AS (
+    SELECT generation, topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.lost GROUP BY ALL
 ),
 others AS (
-    FROM account_offsets WHERE fate <> 'removed'
+    FROM account_offsets WHERE fate <> 'removed' AND fate <> 'lost'
 )
 SELECT
-    topics.topic,
-    topics.partition,
-    topics.first_offset,
-    topics.next_offset,
+    logs.topic,
+    logs.partition,
+    logs.first_offset,
+    logs.next_offset,
     count(*) FILTER (fate = 'joined') AS joined,
     $unjoined,
     $refused,
@@ -147,12 +173,16 @@ SELECT
     count(*) FILTER (fate = 'undelivered') AS undelivered,
     count(*) FILTER (fate = 'open') AS open,
     coalesce(removed.offsets, 0) AS removed,
-    topics.next_offset - topics.first_offset - count(fate) - coalesce(removed.offsets, 0) AS unaccounted
-FROM topics
-LEFT JOIN others USING (topic, partition)
-LEFT JOIN removed USING (topic, partition)
-GROUP BY topics.topic, topics.partition, topics.first_offset, topics.next_offset, removed.offsets
-ORDER BY topics.topic, topics.partition;
+    logs.next_offset - logs.first_offset - count(fate) - coalesce(removed.offsets, 0) - coalesce(lost.offsets, 0)
+        AS unaccounted,
+    coalesce(lost.offsets, 0) AS lost,
+    logs.generation
+FROM source.logs
+LEFT JOIN others USING (generation, topic, partition)
+LEFT JOIN removed USING (generation, topic, partition)
+LEFT JOIN lost USING (generation, topic, partition)
+GROUP BY logs.generation, logs.topic, logs.partition, logs.first_offset, logs.next_offset, removed.offsets, lost.offsets
+ORDER BY logs.generation, logs.topic, logs.partition;
 
 -- A row is a version of a contract: its epoch, and how many facts follow it.
 CREATE VIEW contracts AS

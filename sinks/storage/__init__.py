@@ -13,7 +13,7 @@ from pathlib import Path
 from contracts.errors import SettingsError
 from sinks.extras import remedy
 from sinks.storage.local import LocalStorage
-from sinks.storage.protocol import WAY_OUT, Sink, Storage, StoredFile, one_line, parallel
+from sinks.storage.protocol import WAY_OUT, Sink, Storage, StoredFile, one_line, parallel, way_out
 
 __all__ = [
     "WAY_OUT",
@@ -26,6 +26,7 @@ __all__ = [
     "one_line",
     "open_storage",
     "parallel",
+    "way_out",
 ]
 
 

@@ -81,6 +81,10 @@ class BucketStorage:
                 return True
         raise StorageUnavailable(f"cannot write {self.url}/{name}: other requests for it conflict; try again")
 
+    def replace(self, name: str, data: bytes) -> None:
+        with faults("write", f"{self.url}/{name}"):
+            self._store.put(checked(name), data)
+
     @contextmanager
     def write(self, name: str) -> Iterator[Sink]:
         """See `Storage.write`; the file is sent when it is complete."""

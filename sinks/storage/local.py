@@ -59,6 +59,17 @@ class LocalStorage:
     def create_once(self, name: str, data: bytes) -> bool:
         """See `Storage.create_once`: a synced temporary file gets the name as a hard link."""
         path = self._path(name)
+        with self._temporary(path, data) as temporary:
+            return _link(temporary, path)
+
+    def replace(self, name: str, data: bytes) -> None:
+        path = self._path(name)
+        with self._temporary(path, data) as temporary, _faults("write", path):
+            temporary.replace(path)
+
+    @contextmanager
+    def _temporary(self, path: Path, data: bytes) -> Iterator[Path]:
+        """Yield a synced file beside `path`; sync the directory after the block."""
         self._make(path.parent)
         temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
         try:
@@ -67,9 +78,8 @@ class LocalStorage:
             with file:
                 _put(file, temporary, memoryview(data))
                 _fsync(file.fileno(), temporary)
-            created = _link(temporary, path)
+            yield temporary
             self._sync(path.parent)
-            return created
         finally:
             with suppress(OSError):
                 temporary.unlink()

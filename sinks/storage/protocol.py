@@ -90,6 +90,9 @@ class Storage(Protocol):
         where the answer matters. No reader sees part of the content.
         """
 
+    def replace(self, name: str, data: bytes) -> None:
+        """Overwrite a small file atomically. Only for erasing forgotten IDs from files that no manifest names."""
+
     def write(self, name: str) -> AbstractContextManager[Sink]:
         """Open a file for writing under a name that was never used. It is complete when the block ends.
 
@@ -130,10 +133,17 @@ def checked(name: str) -> str:
     return name
 
 
+def way_out(name: str) -> str:
+    """Return what to do about a missing or damaged file of the lake."""
+    if re.search(r"segments/p\d{5,}/", name):
+        return "restore it from a backup of the lake, or record the loss and continue: evidence topics adopt"
+    return WAY_OUT
+
+
 def check_content(file: StoredFile, size: int, crc32: int) -> None:
     """Raise `DamagedFile` unless the file still has the size and the CRC-32 that it was written with."""
     if (size, crc32) != (file.size, file.crc32):
-        raise DamagedFile(f"{file.name} was changed after it was written; {WAY_OUT}")
+        raise DamagedFile(f"{file.name} was changed after it was written; {way_out(file.name)}")
 
 
 def parallel(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:

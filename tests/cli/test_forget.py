@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
-from cli.forget import units_with, unread_partitions
 from contracts.records import TopicOffsets
+from operations.forgetting import unread_partitions
+from sinks.maintenance.subjects import units_with
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import copy_lake
@@ -22,7 +23,7 @@ def test_an_attribute_names_units_of_facts_open_events_and_late_records(tmp_path
     lab.checkpoint(writer, close=False)
     copy_lake(lab.storage, LocalStorage(tmp_path))
     assert {row["unit_id"] for row in lab.rows("unjoined")} == {"late", "late-2"}
-    assert units_with(str(tmp_path), "customer", "c1") == {"closed", "open", "late", "c1"}
+    assert units_with(str(tmp_path), {("customer", "c1")}) == {("closed", "c1"), ("open", "c1"), ("late", "c1")}
 
 
 def test_a_partition_is_unread_until_its_manifest_reaches_the_end_of_each_topic() -> None:

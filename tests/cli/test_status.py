@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from cli.status import screen, watched
-from contracts.errors import ContractError
+from contracts.errors import ContractError, TopicsUnfit
 from contracts.records import TopicOffsets
 from operations.status import (
     Blocker,
@@ -20,6 +20,7 @@ from operations.status import (
     look,
     partition_states,
 )
+from pipeline.read.continuity import check_continuity
 from pipeline.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from signals.rule_progress import RuleProgress
@@ -97,10 +98,13 @@ def test_the_numbers_are_those_of_the_manifest(manifest: Manifest) -> None:
 
 def test_topics_of_the_same_names_on_another_cluster_are_a_problem(manifest: Manifest) -> None:
     elsewhere = topics("another", exposures=900)
-    [problem] = blockers([manifest], [], elsewhere, [], [], NOON)
-    assert problem.text.startswith("The lake was read from other topics than exposures, outcomes, guardrails on these")
+    with pytest.raises(TopicsUnfit) as refusal:
+        check_continuity(manifest, elsewhere, manifest.lake_id)
+    [problem] = blockers([refusal.value], [], elsewhere, [], [], NOON)
+    assert problem.text.startswith("Workers cannot start: topic exposures was deleted and recreated, or is on another")
+    assert problem.fix.endswith("evidence topics adopt")
     assert state(manifest, elsewhere).lag == {}, "their offsets say nothing about this lake"
-    assert list(blockers([manifest], TOPICS, READ, [], [], NOON)) == []
+    assert list(blockers([], TOPICS, READ, [], [], NOON)) == []
 
 
 def test_a_missing_topic_is_a_problem() -> None:

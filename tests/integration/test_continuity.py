@@ -12,7 +12,7 @@ from tests.brokers import ApacheKafka
 from tests.integration.deployment import Deployment, exposure, guardrail, pair
 from tests.waiting import until
 
-FIX = "start a new lake (EVIDENCE_LAKE) with a new group (EVIDENCE_GROUP)"
+FIX = "evidence topics adopt"
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ class Event(rows.AuditedEvent):
 
     def columns(self) -> dict[str, Any]:
         """Return the row in the form that pyarrow expects."""
-        row = {name: getattr(self, name) for name in EVENT.names}
+        row = {name: getattr(self, name) for name in EVENT.names if not name.startswith("origin_")}
         row["attributes"] = None if self.attributes is None else list(self.attributes.items())
         row["segments"] = None if self.segments is None else list(self.segments)
         row["values"] = None if self.kind == "exposure" else list(self.values.items())
@@ -58,4 +58,4 @@ def _event_of(row: dict[str, Any]) -> Event:
     row["segments"] = None if row["segments"] is None else tuple(row["segments"])
     row["values"] = dict(row["values"] or ())
     row["headers"] = tuple((header["key"], header["value"]) for header in row["headers"] or ())
-    return Event(**row)
+    return Event(**{name: cell for name, cell in row.items() if not name.startswith("origin_")})

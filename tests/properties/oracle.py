@@ -81,7 +81,10 @@ class Oracle:
             del fact["partition"], fact["checkpoint"]  # the only columns that depend on when closes run
         for row in rows.unjoined:
             if row["reason"] in {"late", "no_exposure"}:
-                rows.dead_letters.append(dead_letter_of(row["reason"], self._records[row["topic"], row["offset"]]))
+                rows.dead_letters.append(
+                    dead_letter_of(row["reason"], self._records[row["topic"], row["offset"]])
+                    | {"partition": row["partition"]}
+                )
         return rows
 
     @property
@@ -121,6 +124,7 @@ def dead_letter_of(reason: str, event: Event) -> TableRow:
     """Return the dead letter of an event."""
     return {
         "reason": reason,
+        "kind": event.kind,
         "topic": event.topic,
         "offset": event.offset,
         "record_time": event.record_time,

@@ -55,6 +55,7 @@ def test_all_views_read_the_lake(release: Release) -> None:
         (unaccounted,) = lake.execute("SELECT sum(unaccounted) FROM account").fetchone() or ()
         (known,) = lake.execute("SELECT count(failures + partition + checkpoint) FROM facts").fetchone() or ()
     assert {view for view, count in rows.items() if not count} <= {
+        "gaps",
         "unit_events",
         "removals",
         "retention",

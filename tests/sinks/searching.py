@@ -9,7 +9,20 @@ import pyarrow.parquet as pq
 
 from sinks.storage import Storage
 
-_DIRECTORIES: Final = ("archives", "contracts", "manifests", "releases", "segments", "signals", "staging", "tables")
+_DIRECTORIES: Final = (
+    "archives",
+    "contracts",
+    "manifests",
+    "releases",
+    "segments",
+    "signals",
+    "staging",
+    "tables",
+    "replays",
+    "forgotten",
+    "forgetting",
+    "generations",
+)
 
 
 def files_with(storage: Storage, pattern: str) -> list[str]:

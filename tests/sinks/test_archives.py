@@ -40,7 +40,10 @@ def topics(count: int) -> Manifest:
 
 
 def ranges(storage: MemoryStorage, of: Manifest) -> list[tuple[str, int, int]]:
-    return [tuple(row.values()) for row in ranges_of(storage, of, "undelivered").to_pylist()]
+    return [
+        (row["topic"], row["first_offset"], row["next_offset"])
+        for row in ranges_of(storage, of, "undelivered").to_pylist()
+    ]
 
 
 @pytest.mark.parametrize(
@@ -146,7 +149,7 @@ def test_removed_ranges_grow_together_in_one_archive() -> None:
     small = archived(storage, small.model_copy(update={"topics": {"exposure": odd}}), stamp(2))
     assert [archive.rows for archive in small.archives] == [1]
     assert ranges_of(storage, small, "removed").to_pylist() == [
-        {"topic": "exposures", "first_offset": 0, "next_offset": 2 * some}
+        {"generation": 1, "topic": "exposures", "partition": 3, "first_offset": 0, "next_offset": 2 * some}
     ]
 
 

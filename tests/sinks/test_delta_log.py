@@ -2,6 +2,7 @@
 
 import json
 import os
+from copy import copy
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +18,7 @@ from operations.audit.audit import audit
 from sinks.committing.commit import recover
 from sinks.formats.tables import TABLES
 from sinks.maintenance.delta_log import LogChange, update_logs
+from sinks.maintenance.forgetting import Forgetter
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import open_storage
 from sinks.views import reading
@@ -47,11 +49,16 @@ class Stream:
     def __init__(self, table: Path) -> None:
         self.table, self.rows, self.version = table, 0, 0
 
-    def read(self) -> int:
+    def read(self, *, ignore_deletes: bool = False) -> int:
         """Return the number of rows so far."""
         for log in sorted((self.table / "_delta_log").glob("*.json"))[self.version :]:
             self.version += 1
-            for action in map(json.loads, log.read_text().splitlines()):
+            actions = [*map(json.loads, log.read_text().splitlines())]
+            files = [action[kind] for action in actions for kind in ("add", "remove") if kind in action]
+            assert len({file["dataChange"] for file in files}) <= 1, "a commit mixes both values"
+            if ignore_deletes and not any("add" in action for action in actions):
+                continue
+            for action in actions:
                 assert not action.get("remove", {}).get("dataChange"), "rows that were read before have changed"
                 if action.get("add", {}).get("dataChange"):
                     self.rows += pq.read_metadata(self.table / action["add"]["path"]).num_rows
@@ -72,18 +79,38 @@ def test_a_stream_over_a_table_continues_after_a_compaction(tmp_path: Path) -> N
     assert read_all() == [8, 16, 3, 2, 2], "a new file of the day, in the same version"
 
 
-def test_a_stream_continues_after_old_days_were_deleted(tmp_path: Path) -> None:
+def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp_path: Path) -> None:
     lab = local_lab(tmp_path)
     tables = [Stream(tmp_path / "tables" / table) for table in TABLES]
     update_logs(str(tmp_path), NOON)
     seen = [table.read() for table in tables]
+    strict = copy(tables[0])
     retention = Retention(lab.storage, Keep(DAY, DAY), clock=lambda: NOON + 30 * DAY, new_id=lab.new_id)
     base = recover(lab.storage, 0)
     assert base is not None
     retention.expire(base)
     update_logs(str(tmp_path), NOON)
-    assert [table.read() for table in tables] == seen
+    assert [table.read(ignore_deletes=True) for table in tables] == seen
+    with pytest.raises(AssertionError, match="were read before"):
+        strict.read()
     assert read(str(tmp_path)) == [[]] * len(TABLES)
+
+
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_renamed_rows_are_a_change_of_data_even_if_their_file_was_merged_since(
+    tmp_path: Path, *, is_merged: bool
+) -> None:
+    lab = local_lab(tmp_path)
+    update_logs(str(tmp_path), NOON)
+    facts = Stream(tmp_path / "tables" / "facts")
+    facts.read()
+    units = [row["unit_id"] for row in pq.ParquetFile(min(tmp_path.glob("tables/facts/dt=*/*"))).read().to_pylist()]
+    Forgetter(lab.storage, units, clock=lab.clock, new_id=lab.new_id, rename=lambda _: "other").forget(0)
+    if is_merged:
+        compact_lake(lab.storage)
+    update_logs(str(tmp_path), NOON)
+    with pytest.raises(AssertionError, match="were read before"):
+        facts.read(ignore_deletes=True)
 
 
 def test_a_stream_stops_if_rows_were_merged_before_it_saw_them(tmp_path: Path) -> None:

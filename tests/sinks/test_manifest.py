@@ -33,7 +33,7 @@ from tests.sinks.rows import NOON, manifest, topic
 FULL = manifest(
     generation=2,
     earlier_logs=(LogSpan(generation=1, topic="old", partition=3, kind="outcome", first_offset=0, next_offset=9),),
-    inherited=Inheritance(seq=1, offsets=0, closed_through=5, decided_through={"route": 1}),
+    inherited=Inheritance(seq=1, offsets=0, closed_through=5, horizons={"route": Horizon(longest_window=1)}),
     gaps=(Gap(generation=1, topic="old", partition=3, kind="outcome", reason="expired", records=1, recorded_at=7),),
     seq=12,
     topics={

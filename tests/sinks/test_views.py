@@ -19,7 +19,7 @@ from sinks.formats.tables import TABLES, stage_table
 from sinks.maintenance.rewriting import after_removal
 from sinks.query.flag_views import view_name
 from sinks.storage import LocalStorage
-from sinks.views import connect
+from sinks.views import connect, reading
 from tests.sinks.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
 
 ROOT = Path(__file__).parents[2]
@@ -177,8 +177,8 @@ def test_the_account_counts_each_fate_and_offsets_without_one(lake: _Lake) -> No
     with lake.open() as connection:
         (row,) = connection.execute("SELECT * FROM account").fetchall()
         account = dict(zip(described(connection, "account"), row, strict=True))
-    head = {name: account.pop(name) for name in ("topic", "partition", "first_offset", "next_offset")}
-    assert head == {"topic": "exposures", "partition": 3, "first_offset": 7, "next_offset": 20}
+    head = {name: account.pop(name) for name in ("topic", "partition", "first_offset", "next_offset", "generation")}
+    assert head == {"topic": "exposures", "partition": 3, "first_offset": 7, "next_offset": 20, "generation": 1}
     assert {fate: count for fate, count in account.items() if count} == {
         "joined": 2,
         "late": 1,
@@ -523,8 +523,11 @@ def test_a_missing_segment_is_damage(lake: _Lake) -> None:
     segment = segment_of(lake.storage, events({}), stamp())
     lake.commit(segments=(segment,))
     lake.storage.delete(segment.name)
-    with pytest.raises(DamagedFile, match=r"segments/.* is missing, manifest 1 names it; restore it"):
-        connect(lake.root)
+    with (
+        pytest.raises(DamagedFile, match=r"segments/.* is missing, manifest 1 names it; restore it"),
+        reading(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
+    ):
+        pass
 
 
 def test_the_error_for_a_path_without_a_lake_names_the_fix(tmp_path: Path) -> None:

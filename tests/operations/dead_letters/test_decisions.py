@@ -1,7 +1,6 @@
 """Which records a replay sends; the decisions use a real lake."""
 
 from collections.abc import Mapping
-from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -10,6 +9,7 @@ import pytest
 from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_HEADER, TIMESTAMP_HEADER, DeadLetter
 from contracts.placement import murmur2_partition
 from operations.dead_letters.decisions import Code, ReplayDecision, replay_headers
+from sinks.maintenance.erasure import Erasure
 from tests.operations.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.operations.dead_letters.letters import letter
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
@@ -43,7 +43,7 @@ def decided(lab: Lab, *letters: DeadLetter, sent: frozenset[str] = frozenset()) 
 
 CASES: Final[Mapping[str, tuple[DeadLetter, Code]]] = {
     "a fact has it, because a close died after it sent the letter": (letter(outcome("u1", 2), JOINED), "joined"),
-    "it had no exposure": (letter(outcome("nobody", 3), NO_EXPOSURE), "late"),
+    "it had no exposure": (letter(outcome("nobody", 3), NO_EXPOSURE), "unjoined"),
     "its window is open": (letter(outcome("u2", 71), OPEN), "undecided"),
     "it came late": (letter(outcome("u1", 4), LATE), "late"),
     "no checkpoint has it yet": (letter(outcome("u2", 73), UNREAD), "undecided"),
@@ -51,12 +51,12 @@ CASES: Final[Mapping[str, tuple[DeadLetter, Code]]] = {
     "part of its value was cut off": (letter(outcome("u2", 72), REFUSED, cut=(10**6, "ab")), "truncated"),
     "it will never be valid": (letter(b"{", REFUSED), "refused"),
     "it has no value": (letter(None, REFUSED), "refused"),
-    "its window is closed": (letter(outcome("u1", 5), REFUSED), "late"),
-    "it is older than every open window": (letter(outcome("u9", 5), REFUSED), "late"),
+    "its window is closed": (letter(outcome("u1", 5), REFUSED), "send"),
+    "it is older than every open window": (letter(outcome("u9", 5), REFUSED), "send"),
 }
 
 
-def test_a_record_is_sent_only_if_a_fact_can_still_take_it(busy: Lab) -> None:
+def test_a_record_is_sent_only_if_the_lake_lacks_its_event(busy: Lab) -> None:
     decisions = decided(busy, *(made for made, _ in CASES.values()))
     found = {case: decision.code for case, decision in zip(CASES, decisions, strict=True)}
     assert found == {case: code for case, (_, code) in CASES.items()}
@@ -101,39 +101,21 @@ def test_a_record_goes_to_the_partition_of_its_unit(tmp_path: Path) -> None:
     assert found == murmur2_partition(units, 4).tolist()
 
 
-def test_records_that_are_called_late_would_be_late(tmp_path: Path) -> None:
-    """Compares the decisions with a close. Each event has its own unit with closed, open and overlapping windows."""
+def test_records_of_forgotten_ids_are_neither_sent_nor_awaited(tmp_path: Path) -> None:
     lab = lab_on_disk(tmp_path / "lake")
-    writer = lab.writer()
-    hours = (0.25, 0.5, 5, 9, 12, 23.5, 24, 26, 32, 33, 40)
-    events = {
-        f"u{number}": made(f"u{number}", hour, variation)
-        for number, (made, variation, hour) in enumerate(product((exposure, outcome), ("control", "candidate"), hours))
-    }
-    for unit in events:
-        lab.publish("exposures", exposure(unit, 0.5), exposure(unit, 9, "candidate"))
-    lab.publish("exposures", exposure("clock", 26))
-    refused = {}
-    for unit, value in events.items():
-        topic = "outcomes" if b'"done"' in value else "exposures"
-        refused[unit] = letter(value, len(lab.logs[topic]), topic=topic)
-        lab.publish(topic, b"{")
-    lab.read_all(writer)
-    lab.checkpoint(writer, close=True)
+    values = [
+        outcome("cust_0001", 1, flagKey="other"),
+        outcome("u1", 1, flagKey="other", attributes={"customer": "cust_0001"}),
+        outcome("u2", 1, flagKey="other", eventId="refund-cust_0001-7"),
+        outcome("u3", 1, flagKey="other", attributes={"customer": "cust_00012"}),
+    ]
+    lab.publish("outcomes", *values)
+    lab.checkpoint(lab.reader(), close=False)
+    Erasure(str(tmp_path / "lake"), ["cust_0001"], clock=lab.clock, new_id=lab.new_id).run(lambda: "")
 
-    decisions = dict(zip(events, decided(lab, *refused.values()), strict=True))
-    for unit, value in events.items():
-        lab.publish(refused[unit].topic, value)
-    lab.publish("exposures", exposure("clock", 27))
-    lab.read_all(writer)
-    lab.checkpoint(writer, close=True)
-
-    late = {row["unit_id"] for row in lab.rows("unjoined") if row["reason"] == "late"}
-    called_late = {unit for unit, decision in decisions.items() if decision.code == "late"}
-    assert {decision.code for decision in decisions.values()} == {"late", "send"}
-    assert called_late <= late
-    # A replay also sends outcomes that a closed window of another variation makes late. That is harmless.
-    assert all(refused[unit].topic == "outcomes" and b'"candidate"' in events[unit] for unit in late - called_late)
+    lab.contracts = (contract(), contract(OTHER_FLAG))
+    decisions = decided(lab, *(letter(value, offset) for offset, value in enumerate(values)))
+    assert [decision.code for decision in decisions] == ["removed", "removed", "removed", "send"]
 
 
 def test_a_record_keeps_its_headers_and_event_time() -> None:

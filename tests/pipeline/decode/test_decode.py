@@ -94,6 +94,8 @@ def test_an_exposure_becomes_a_row() -> None:
         "failed": None,
         "trace_id": None,
         "cancelled": None,
+        "origin_generation": None,
+        "origin_partition": None,
         "checksum": int.from_bytes(zlib.crc32(value).to_bytes(4), signed=True),
         "values": None,
         "guardrail": None,

@@ -21,8 +21,9 @@ from confluent_kafka.admin import AdminClient
 from contracts.errors import KafkaUnavailable, SettingsError
 from evidence_client import KafkaPublisher, Message
 from evidence_client.msk import iam_tokens
-from pipeline.read.connection import Token, Tokens, connection, tokens_for
+from pipeline.read.connection import TokenProvider, connection
 from pipeline.settings import Settings, load
+from pipeline.tokens import Token, Tokens
 from tests.certificates import KEY_PASSWORD, make_certificates
 from tests.mock_brokers import mock_brokers
 from tests.object_stores import CREDENTIALS
@@ -64,7 +65,7 @@ def test_no_client_creates_a_topic(settings_for: Callable[..., Settings], use: C
 
 
 def test_aiokafka_gets_the_current_token_and_its_extensions() -> None:
-    provider = Tokens(lambda: Token("one", time.time() + 60), {"logicalCluster": "lkc-1"})
+    provider = TokenProvider(Tokens(lambda: Token("one", time.time() + 60), {"logicalCluster": "lkc-1"}))
     assert asyncio.run(provider.token()) == "one"
     assert provider.extensions() == {"logicalCluster": "lkc-1"}
 
@@ -76,7 +77,7 @@ def test_aiokafka_tries_again_if_there_is_no_token() -> None:
         raise KafkaUnavailable("no token")
 
     with pytest.raises(KafkaConnectionError, match="no token") as error:
-        asyncio.run(Tokens(refuse).token())
+        asyncio.run(TokenProvider(Tokens(refuse)).token())
     assert error.value.retriable
 
 
@@ -176,7 +177,7 @@ def test_no_text_shows_a_token() -> None:
 def token_from(**source: str) -> Token:
     """Return the token of a connection with these settings."""
     sasl = {"kafka_security_protocol": "SASL_SSL", "kafka_sasl_mechanism": "OAUTHBEARER"}
-    return tokens_for(load(**sasl, **source)).current()
+    return load(**sasl, **source).tokens().current()
 
 
 # commands

@@ -113,8 +113,7 @@ def test_other_topics_than_the_lakes_are_an_error() -> None:
 def test_the_error_for_deleted_records_names_the_fix() -> None:
     assert str(lost_offsets("outcomes", 1, 7, 8, 9)) == (
         "outcomes [1] holds offsets 8 to 9, but 7 is next: the records between were deleted unread (retention, or "
-        "delete-records); start a new lake (EVIDENCE_LAKE) with a new group (EVIDENCE_GROUP), and keep records longer "
-        "than the workers may be away"
+        "delete-records); continue this lake with: evidence topics adopt"
     )
 
 

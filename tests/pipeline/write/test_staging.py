@@ -7,10 +7,11 @@ import pyarrow as pa
 import pytest
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
-from pipeline.write.staging import is_new, merge_plan, needed
+from pipeline.write.staging import merge_plan, needed
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.segments import RESIDUE, SEGMENT
 from tests.properties.chain import source
+from tests.sinks.rows import manifest, topic
 
 FLAG = "f"
 PAST_50 = {FLAG: 50}
@@ -77,11 +78,14 @@ def file(rows: int) -> SegmentRef:
     ("closed_offset", "new"), [pytest.param(8, False, id="below"), pytest.param(7, True, id="reached")]
 )
 def test_a_segment_is_new_until_a_close_has_judged_its_offsets(closed_offset: int, new: bool) -> None:  # noqa: FBT001
-    assert is_new(segment(last_offset=7), {"outcomes": closed_offset}) is new
+    assert (
+        manifest(topics={"outcome": topic("outcomes", closed_offset=closed_offset)}).is_new(segment(last_offset=7))
+        is new
+    )
 
 
 def test_a_segment_of_a_topic_that_no_close_has_seen_is_new() -> None:
-    assert is_new(segment(), {})
+    assert manifest(topics={}).is_new(segment())
 
 
 @pytest.mark.parametrize(

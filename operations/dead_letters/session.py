@@ -1,0 +1,115 @@
+"""One run of `evidence dlq replay`: connects the letters, the judge, the ledger and the producer."""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import closing
+from functools import partial
+from uuid import uuid4
+
+import numpy as np
+
+from contracts.columns import KINDS
+from contracts.dead_letters import DeadLetter
+from operations.dead_letters.corrections import Correction
+from operations.dead_letters.decisions import ReplayDecision, ReplayJudge
+from operations.dead_letters.reading import letter_kinds
+from operations.dead_letters.replay import ReplayLedger, Summary, find_replayed, publish_again
+from pipeline.clock import Clock
+from pipeline.read.topic_reader import TopicReader
+from pipeline.settings import Settings
+from pipeline.write.producer import Outbox
+from sinks.committing.lineage import lineages
+from sinks.committing.manifest import Log
+from sinks.maintenance.forgetting import Forgetter
+from sinks.storage import open_storage
+
+OldValues = dict[str, Counter[str]]
+"""By field that is set: how many records have each value, as JSON."""
+
+
+class Replay:
+    """Publishes the records of some dead letters again."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        reader: TopicReader,
+        letters: Callable[[], Iterable[DeadLetter]],
+        correction: Correction,
+    ) -> None:
+        """`letters` reads the chosen letters; `correction` has the flag files in force."""
+        self._settings = settings
+        self._reader = reader
+        self._letters = letters
+        self._correction = correction
+        self._storage = open_storage(settings.lake)
+        self._kinds = letter_kinds(settings)
+        self._ends = {
+            topic: {number: span.end for number, span in reader.spans(topic).items()} for topic in settings.topics
+        }
+
+    def preview(self) -> tuple[Summary, OldValues]:
+        """Return what `send` would do, and which values it would overwrite."""
+        judge = self._judge()
+        old_values: OldValues = defaultdict(Counter)
+
+        def decide(letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
+            decisions = judge.decide([*map(self._correct, letters)], sent, now)
+            for letter, decision in zip(letters, decisions, strict=True):
+                if decision.code == "send":
+                    for name, value in self._correction.old_values(letter, self._kinds[letter.topic]).items():
+                        old_values[name][value] += 1
+            return decisions
+
+        ledger = ReplayLedger(self._storage, "")
+        sent = ledger.sent(partial(find_replayed, self._reader), settle=False)
+        summary = publish_again(self._wanted(ledger), decide, ledger, sent, post=None, ends={}, clock=Clock().now)
+        return summary, old_values
+
+    def send(self) -> Summary:
+        """Publish the records that are valid now. After an error, run it again: it sends only what is missing."""
+        judge = self._judge()
+        ledger = ReplayLedger(self._storage, uuid4().hex)
+        sent = ledger.sent(partial(find_replayed, self._reader), settle=True)
+        with closing(Outbox(self._settings.librdkafka())) as post:
+            summary = publish_again(
+                map(self._correct, self._wanted(ledger)),
+                judge.decide,
+                ledger,
+                sent,
+                post=post,
+                ends=self._ends,
+                changed=self._correction.as_json(),
+                clock=Clock().now,
+                successor=lambda topic: self._settings.topics[KINDS.index(self._kinds[topic])],
+            )
+        if judge.replaced:
+            self._remove_originals(judge.replaced)
+        return summary
+
+    def _judge(self) -> ReplayJudge:
+        partitions = len(self._ends[self._settings.exposures_topic])
+        return ReplayJudge(self._settings, self._correction.book, partitions, self._correction)
+
+    def _wanted(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
+        return (letter for letter in self._letters() if letter.origin not in ledger.dismissed)
+
+    def _correct(self, letter: DeadLetter) -> DeadLetter:
+        return self._correction.applied(letter, self._kinds[letter.topic])
+
+    def _remove_originals(self, letters: Iterable[DeadLetter]) -> None:
+        """Remove the unjoined rows of records that were corrected."""
+        offsets = defaultdict[Log, list[int]](list)
+        for letter in letters:
+            offsets[Log(letter.generation, letter.topic, letter.partition)].append(letter.offset)
+        remover = Forgetter(
+            self._storage,
+            units=(),
+            unjoined={log: np.unique(of_log) for log, of_log in offsets.items()},
+            rule="corrected",
+            clock=Clock().now,
+            new_id=lambda: uuid4().hex[:12],
+        )
+        for lineage in lineages(self._storage):
+            remover.forget(lineage.partition)

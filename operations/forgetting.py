@@ -1,0 +1,93 @@
+"""What `evidence forget` needs of Kafka: waiting for workers, and naming the copies outside of the lake."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from contracts.dead_letters import DLQ_SUFFIX
+from contracts.errors import KafkaError
+from contracts.flags import Metric
+from contracts.records import TopicOffsets
+from contracts.text import elapsed
+from operations.status import partition_states
+from pipeline.read.topic_checks import Topic
+from pipeline.read.topics import topic_offsets
+from pipeline.settings import Settings
+from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import Manifest
+from sinks.storage import is_bucket, open_storage
+
+_PATIENCE_S: Final = 60.0  # without a new checkpoint; partitions may just go to another worker
+_PAUSE_S: Final = 0.5
+
+
+class Copies(msgspec.Struct, frozen=True):
+    """A place outside of the lake's reach."""
+
+    place: str
+    what_to_do: str
+
+
+def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> str:
+    """Wait until the lake has all records that are published now. Return why it does not, or an empty text.
+
+    `progress` is called with the number of partitions that are read, and of all.
+    """
+    try:
+        ends = topic_offsets(settings)
+    except KafkaError as error:
+        return f"{error}, and run this again: workers may still read records of the units"
+
+    storage = open_storage(settings.lake)
+    partitions = max(topic.partitions for topic in ends.values())
+    patience_s = _PATIENCE_S + 2 * settings.checkpoint_interval / 1_000_000
+    manifests: list[Manifest] = []
+    changed_at = time.monotonic()
+    while True:
+        newest = newest_manifests(storage, manifests)
+        if newest != manifests:
+            changed_at = time.monotonic()
+        manifests = newest
+
+        unread = unread_partitions(manifests, ends)
+        progress(partitions - len(unread), partitions)
+        if not unread:
+            return ""
+        if time.monotonic() - changed_at >= patience_s:
+            where = f"partition{'s' * (len(unread) > 1)} {', '.join(map(str, unread))}"
+            return f"no worker reads {where}, which may have more of the units: start one, then run this again"
+        time.sleep(_PAUSE_S)
+
+
+def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOffsets]) -> list[int]:
+    """Return the partitions whose manifests do not reach the ends of the topics."""
+    partitions = partition_states({each.partition: each for each in manifests}, ends, now=0, checkpoint_interval=0)
+    return [each.number for each in partitions if any(each.lag.values())]
+
+
+def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mapping[str, Topic]) -> Iterator[Copies]:
+    """Yield the places outside of the lake that may have copies; `topics` are those that could be read, by name."""
+    letters = [topic + DLQ_SUFFIX for topic in settings.topics]
+    for what, names, until_then in (
+        ("records", settings.topics, "until then, a new lake reads them"),
+        ("dead letters", letters, "evidence dlq replay skips them"),
+    ):
+        kept = [topics[name].retention_ms for name in names if name in topics]
+        if len(kept) < len(names):
+            remedy = "they expire as retention.ms says"
+        elif None in kept:
+            remedy = "some topics keep them forever: run kafka-delete-records"
+        else:
+            remedy = f"they expire after {elapsed(1_000 * max(filter(None, kept), default=0))}"
+        yield Copies(f"{what} in {', '.join(names)}", f"{remedy}; {until_then}")
+    if any("/_delta_log/" in name for name in open_storage(settings.lake).list("tables")):
+        yield Copies("the Delta log", "run: evidence export delta; delete the units where its tables were copied to")
+    if is_bucket(settings.lake):
+        yield Copies("old versions of objects", "if the bucket keeps them, let a lifecycle rule delete them")
+    if settings.lake.startswith("gs://"):
+        yield Copies("soft-deleted objects", "Google Cloud Storage keeps them for 7 days by default")
+    for path in sorted({metric.table.path for metric in metrics if metric.table}):
+        yield Copies(f"the table {path}", "delete the units in the system that writes it")
+    yield Copies("backups, exports and notebooks", "delete the units there; after a restore, run this again")

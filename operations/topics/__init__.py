@@ -1,0 +1,1 @@
+"""Checks the topics against the lake, and continues a lake after they have changed."""

@@ -1,0 +1,284 @@
+"""Continues a lake whose topics have changed, or that has lost records: the work of `evidence topics adopt`.
+
+Losses are recorded within the current generation. Other topics, or another partition count, start the next one.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from contracts.columns import KINDS, Kind
+from contracts.errors import Fenced, OffsetsLost, WrongLake
+from contracts.records import TopicOffsets
+from contracts.times import record_time
+from operations.topics.mirrors import Mirrored, MirrorSearch
+from pipeline.decode.decoder import Decoder
+from pipeline.owned_partitions import VERSION
+from pipeline.read.continuity import beginning, partition_count
+from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from sinks.committing.archives import ranges, ranges_by_log
+from sinks.committing.commit import fencing
+from sinks.committing.lineage import lineages, newest_manifests, read_lake
+from sinks.committing.manifest import Gap, GapReason, Log, Manifest, Range, SegmentRef, TopicState
+from sinks.maintenance.generations import GenerationChange, NextGeneration
+from sinks.maintenance.losses import drop_unreadable, skip_expired, unreadable_files
+from sinks.maintenance.takeover import take_over
+from sinks.storage import Storage
+
+_PEEK: Final = 100  # offsets that are read to find the first record after a gap
+
+
+@dataclass(slots=True)
+class Plan:
+    """What has changed, and what it costs to continue. The fields are those of the command's JSON."""
+
+    generation: int = 1
+    """The lake's generation afterwards."""
+    starts_generation: bool = False
+    changes: list[str] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
+    events_in_lost_segments: int = 0
+    """At most so many open events are lost, beside the gaps."""
+    open_events: int = 0
+    """Those that move to the next generation."""
+    backlog: int = 0
+    """Unread records that were placed under the old partition count."""
+    mirrored: int = 0
+    """Records of the new topics that are skipped."""
+    new_topics: list[str] = field(default_factory=list)
+
+
+@dataclass(kw_only=True)
+class Adoption:
+    """Brings a lake in line with the topics."""
+
+    storage: Storage
+    reader: TopicReader
+    names: Mapping[Kind, str]
+    """The topics to continue with."""
+    topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
+    """Returns their current state."""
+    truncated: Collection[str] = ()
+    """Those that end before offsets that the lake has read."""
+    decoder: Decoder
+    allowed_lateness: int
+    clock: Callable[[], int]
+    new_id: Callable[[], str]
+    progress: Callable[[int, int], None] = lambda _done, _all: None
+    on_step: Callable[[str], None] = lambda _: None
+
+    def plan(self) -> Plan:
+        """Return what `apply` would do, and write nothing. Raises TopicsUnfit if the partition counts differ."""
+        manifests = self._manifests()
+        topics = self.topic_offsets()
+        partition_count(topics)
+        if not manifests:
+            return Plan()
+
+        plan = Plan(generation=manifests[0].generation, changes=[*self._topic_changes(manifests, topics)])
+        plan.starts_generation = bool(plan.changes)
+        readable = [self._plan_losses(manifest, topics, plan) for manifest in manifests]
+        if plan.starts_generation:
+            plan.generation += 1
+            plan.open_events = sum(manifest.open_events for manifest in manifests)
+            plan.new_topics = [self.names[kind] for kind in self._replaced_kinds(manifests, topics)]
+            mirrored = self._find_mirrored(readable, topics)
+            following = self._next_generation(readable, topics, mirrored)
+            plan.mirrored = sum(end - first for offsets in mirrored.values() for first, end in offsets)
+            plan.backlog = following.backlog
+            plan.gaps += following.gaps
+        return plan
+
+    def apply(self) -> list[Gap]:
+        """Record all losses, and start the next generation if the topics need one; return the new gaps.
+
+        It works from the state of the lake and the topics at this time. After any error, call it again.
+        """
+        self._manifests()
+        topics = self.topic_offsets()
+        gaps = []
+        for lineage in lineages(self.storage):
+            gaps += self._record_losses(lineage.partition, topics)
+
+        manifests = self._manifests()
+        if manifests and any(self._topic_changes(manifests, topics)):
+            change = GenerationChange(self.storage, self.clock, self.new_id(), self.allowed_lateness, self.on_step)
+            sealed = change.seal(manifests, partition_count(topics))
+
+            topics = self.topic_offsets()  # now with all copies that the fenced workers have committed
+            in_use = [manifest for manifest in sealed if manifest.topics]
+            following = self._next_generation(in_use, topics, self._find_mirrored(in_use, topics))
+            change.start(sealed, following)
+            gaps += following.gaps
+        return gaps
+
+    def _manifests(self) -> list[Manifest]:
+        lake_id = read_lake(self.storage)
+        manifests = newest_manifests(self.storage)
+        for manifest in manifests:
+            if manifest.lake_id != lake_id:
+                raise WrongLake(
+                    f"partition {manifest.partition} has a manifest of another lake; restore manifests/ from a backup"
+                )
+        return manifests
+
+    # What has changed
+
+    def _topic_changes(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> Iterator[str]:
+        """Yield the reasons for a new generation."""
+        if any(manifest.sealed for manifest in manifests):
+            yield "An earlier run of this command did not finish."
+
+        for kind in self._replaced_kinds(manifests, topics):
+            old_name = manifests[0].topics[kind].name
+            if old_name != self.names[kind]:
+                yield f"The topic of {kind}s is now {self.names[kind]} instead of {old_name}."
+            elif old_name in self.truncated:
+                yield f"Topic {old_name} was truncated: it ends before offsets that the lake has read."
+            else:
+                yield f"Topic {old_name} was recreated, or is on another cluster."
+
+        old_count = manifests[0].topics["exposure"].partitions
+        if old_count != partition_count(topics):
+            yield f"The partition count changed from {old_count} to {partition_count(topics)}."
+
+    def _replaced_kinds(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> list[Kind]:
+        return [kind for kind in KINDS if not all(self._continues(manifest, kind, topics) for manifest in manifests)]
+
+    def _continues(self, manifest: Manifest, kind: Kind, topics: Mapping[str, TopicOffsets]) -> bool:
+        """Return whether a partition's offsets are still valid for a kind of event."""
+        read = manifest.topics[kind]
+        if read.name != self.names[kind] or read.name in self.truncated:
+            return False
+        return read.is_topic(topics[read.name].topic_id) and read.partitions <= topics[read.name].partitions
+
+    # Losses
+
+    def _plan_losses(self, manifest: Manifest, topics: Mapping[str, TopicOffsets], plan: Plan) -> Manifest:
+        """Add a partition's losses to the plan; return its manifest without unreadable segments."""
+        for gap in self._expired(manifest, topics):
+            plan.changes.append(f"Records of {gap.topic} [{gap.partition}] expired before a worker read them.")
+            plan.gaps.append(gap)
+
+        unreadable = unreadable_files(self.storage, manifest)
+        for file in unreadable:
+            plan.changes.append(f"The file {file.name} is missing or damaged.")
+            if isinstance(file, SegmentRef):
+                plan.events_in_lost_segments += file.rows
+        segments = tuple(segment for segment in manifest.segments if segment not in unreadable)
+        return manifest.model_copy(update={"segments": segments})
+
+    def _record_losses(self, partition: int, topics: Mapping[str, TopicOffsets]) -> list[Gap]:
+        gaps: list[Gap] = []
+        while True:
+            base = take_over(self.storage, partition, version=VERSION, clock=self.clock, new_id=self.new_id)
+            if base is None or not base.topics:
+                return gaps
+            with suppress(Fenced), fencing(self.storage, base):  # if a worker commits first, start from its manifest
+                if unreadable_files(self.storage, base):
+                    gaps += drop_unreadable(self.storage, base, self.new_id(), self.clock())
+                elif expired := [*self._expired(base, topics)]:
+                    skip_expired(self.storage, base, expired, self.new_id(), self.clock())
+                    gaps += expired
+                else:
+                    return gaps
+
+    def _expired(self, manifest: Manifest, topics: Mapping[str, TopicOffsets]) -> Iterator[Gap]:
+        for kind in KINDS:
+            if not self._continues(manifest, kind, topics):
+                continue
+            read = manifest.topics[kind]
+            held = OffsetSpan(topics[read.name].first[manifest.partition], topics[read.name].end[manifest.partition])
+            if read.next_offset < held.first:
+                until = self._first_record_time(read.name, manifest.partition, held)
+                yield self._gap(manifest, kind, "expired", held.first, until)
+
+    def _first_record_time(self, topic: str, partition: int, held: OffsetSpan) -> int:
+        """Return the time of the oldest record that a partition still has, or the current time."""
+        span = OffsetSpan(held.first, min(held.end, held.first + _PEEK))
+        with suppress(OffsetsLost):
+            for _, _, records in [*self.reader.read({(topic, partition): span})]:
+                return record_time(records[0].timestamp)
+        return self.clock()
+
+    def _unread_in_old_topic(self, manifests: Sequence[Manifest], kind: Kind) -> Iterator[Gap]:
+        """Yield what is lost, or may be, with a topic that is replaced without a mirror."""
+        old = manifests[0].topics[kind]
+        topic_id = self.reader.topic_id(old.name)
+        still_exists = old.name != self.names[kind] and topic_id is not None and old.is_topic(topic_id)
+        spans = self.reader.spans(old.name) if still_exists else {}
+
+        for manifest in manifests:
+            next_offset = manifest.topics[kind].next_offset
+            held = spans.get(manifest.partition)
+            if held is not None and held.end > next_offset:
+                yield self._gap(manifest, kind, "topic_replaced", held.end, self.clock())
+            elif held is None and next_offset > 0:
+                yield self._gap(manifest, kind, "topic_replaced", None, self.clock())
+
+    def _gap(self, manifest: Manifest, kind: Kind, reason: GapReason, end: int | None, until: int) -> Gap:
+        """Return the gap from a partition's next offset to `end`."""
+        read = manifest.topics[kind]
+        return Gap(
+            **manifest.log(read.name)._asdict(),
+            kind=kind,
+            reason=reason,
+            first_offset=read.next_offset,
+            next_offset=end,
+            records=None if end is None else end - read.next_offset,
+            since=manifest.watermark and min(manifest.watermark, until),
+            until=until,
+            recorded_at=self.clock(),
+        )
+
+    # The next generation
+
+    def _find_mirrored(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> Mirrored:
+        kinds = {self.names[kind]: kind for kind in self._replaced_kinds(manifests, topics)}
+        spans = {
+            (name, partition): OffsetSpan(first, topics[name].end[partition])
+            for name in kinds
+            for partition, first in topics[name].first.items()
+        }
+        search = MirrorSearch(self.storage, manifests, self.decoder, self.clock())
+        return search.find(self.reader, kinds, spans, self.progress)
+
+    def _next_generation(
+        self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets], mirrored: Mirrored
+    ) -> NextGeneration:
+        replaced = self._replaced_kinds(manifests, topics)
+        count = partition_count(topics)
+        is_resized = count != manifests[0].topics["exposure"].partitions
+        has_backlog = is_resized or any(manifest.awaits_backlog for manifest in manifests)
+        previous = {manifest.partition: manifest for manifest in manifests}
+
+        starts: list[dict[str, TopicState]] = [{} for _ in range(count)]
+        skipped: dict[Log, Sequence[Range]] = {}
+        for kind, name in self.names.items():
+            for partition in range(count):
+                first = topics[name].first[partition]
+                to_skip: Sequence[Range] = mirrored.get((name, partition), ())
+                if kind not in replaced and partition in previous:
+                    first = previous[partition].topics[kind].next_offset
+                    to_skip = self._still_to_skip(previous[partition], name, first)
+                if to_skip and to_skip[0][0] <= first:
+                    first = to_skip[0][1]
+                    to_skip = to_skip[1:]
+
+                offsets = dict.fromkeys(("first_offset", "next_offset", "closed_offset"), first)
+                offsets["backlog_end"] = topics[name].end[partition] if has_backlog else 0
+                starts[partition][kind] = beginning(name, topics[name], partition).model_copy(update=offsets)
+                skipped[Log(manifests[0].generation + 1, name, partition)] = to_skip
+
+        mirrors = {name for name, _ in mirrored}
+        gaps: list[Gap] = []
+        for kind in replaced:
+            if self.names[kind] not in mirrors or self.names[kind] in self.truncated:
+                gaps += self._unread_in_old_topic(manifests, kind)
+        return NextGeneration(starts, skipped, gaps)
+
+    def _still_to_skip(self, manifest: Manifest, topic: str, next_offset: int) -> list[Range]:
+        """Return the mirrored offsets that the workers of the last generation have not reached."""
+        by_log = ranges_by_log(ranges(self.storage, manifest, "mirrored"))
+        return [(first, end) for first, end in by_log.get(manifest.log(topic), ()) if end > next_offset]

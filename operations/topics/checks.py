@@ -1,0 +1,68 @@
+"""All that `evidence topics check` reports: the configuration of the topics, the worker's checks, and other readers."""
+
+from collections.abc import Iterator, Mapping
+
+from contracts.errors import EvidenceError, KafkaError
+from contracts.flags import ContractBook
+from contracts.records import TopicOffsets
+from pipeline.preflight import known_start_problems
+from pipeline.read.continuity import committed_topics
+from pipeline.read.topic_checks import TopicProblem
+from pipeline.read.topics import assigned_topics, await_brokers, check_topics, offsets_of
+from pipeline.settings import Settings
+from sinks.storage import Storage
+
+
+def find_problems(settings: Settings, storage: Storage, contracts: ContractBook) -> list[TopicProblem]:
+    """Return the problems, worst first. Raises KafkaUnavailable if no broker answers."""
+    problems = check_topics(settings, contracts)
+    try:
+        topics = offsets_of(await_brokers(settings.librdkafka()), settings.topics)
+    except KafkaError:
+        if any(problem.severity == "error" for problem in problems):  # such as a partition without a leader
+            return problems
+        raise
+
+    counts = {topic.partitions for topic in topics.values()}
+    if len(topics) == len(settings.topics) and len(counts) == 1:  # anything else is among the problems already
+        problems += [
+            _as_problem(error, settings) for error in known_start_problems(settings, storage, topics, contracts)
+        ]
+    if topics and settings.reroute:
+        problems += _warn_of_readers(settings, topics)
+    return sorted(problems, key=lambda problem: ("error", "warning", "note").index(problem.severity))
+
+
+def other_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> dict[str, list[str]]:
+    """Return by topic the other consumer groups that read it or have committed offsets in it."""
+    assigned = assigned_topics(settings)
+    if not assigned:
+        return {}
+    committed = committed_topics(settings, assigned, {name: topic.partitions for name, topic in topics.items()})
+    readers: dict[str, list[str]] = {}
+    for group in sorted(assigned):
+        for name in sorted((assigned[group] | committed[group]) & topics.keys()):
+            readers.setdefault(name, []).append(group)
+    return readers
+
+
+def _warn_of_readers(settings: Settings, topics: Mapping[str, TopicOffsets]) -> Iterator[TopicProblem]:
+    remedy = "set EVIDENCE_REROUTE=false, or give the workers topics of their own (docs/changing-topics.md)"
+    try:
+        readers = other_readers(settings, topics)
+    except KafkaError as error:
+        message = f"other consumer groups were not checked ({str(error).partition('; ')[0]})"
+        yield TopicProblem("note", ", ".join(topics), message, f"if there are any, {remedy}")
+        return
+    for name, groups in readers.items():
+        message = (
+            f"other consumer groups read it ({', '.join(groups)}), and they see a record twice when a worker copies it "
+            "to its unit's partition"
+        )
+        yield TopicProblem("warning", name, message, remedy)
+
+
+def _as_problem(error: EvidenceError, settings: Settings) -> TopicProblem:
+    message, _, remedy = str(error).partition("; ")
+    subject = next((name for name in settings.topics if name in message.split()), "lake")
+    return TopicProblem("error", subject, message, remedy)

@@ -1,0 +1,160 @@
+"""Finds the records of new topics that the lake has read before, as on a mirrored cluster.
+
+Offsets and partitions may differ, so records are compared by content; mirrors.sql has the rules. Both sides go to
+temporary files, so memory does not limit their size.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
+from importlib.resources import files
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.columns import EVENT, Kind, utf8
+from contracts.durations import DAY
+from contracts.records import Record
+from contracts.times import LATEST, record_time
+from operations.audit.scratch import Scratch
+from pipeline.decode.decoder import Decoder
+from pipeline.decode.judge import names_in
+from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.suppression import Suppression
+from sinks.committing.archives import table_files
+from sinks.committing.commit import fencing
+from sinks.committing.manifest import Manifest, Range
+from sinks.formats.arrays import Booleans, Coded, table_of, times
+from sinks.formats.segments import stored
+from sinks.formats.tables import day_of, read_table_file
+from sinks.maintenance.tombstones import Tombstones
+from sinks.storage import Storage
+
+Mirrored = dict[tuple[str, int], list[Range]]
+"""Sorted offsets by topic and partition."""
+
+_RULES: Final = (files("operations.topics") / "mirrors.sql").read_text(encoding="utf-8")
+
+
+def _event_fields(*names: str) -> list[pa.Field]:
+    return [utf8(EVENT).field(name).with_nullable(True) for name in names]  # noqa: FBT003 - pyarrow's signature
+
+
+_PLACE: Final = [pa.field("topic", pa.string()), pa.field("partition", pa.int32()), pa.field("offset", pa.int64())]
+_CONTENT: Final = _event_fields(
+    *("kind", "flag_key", "unit_id", "event_time", "checksum"),
+    *("event", "variation", "guardrail", "trace_id", "event_id", "values"),
+)
+_REFUSAL: Final = [*_event_fields("kind", "record_time", "event_time", "unit_id"), pa.field("reason", pa.string())]
+_SCHEMAS: Final = {
+    "arrived": pa.schema([*_PLACE, *_CONTENT]),
+    "rejected": pa.schema([*_PLACE, *_REFUSAL]),
+    "deleted": pa.schema(_PLACE),
+    "known": pa.schema(_CONTENT),
+    "refused": pa.schema(_REFUSAL),
+}
+
+
+class MirrorSearch:
+    """Compares new topics with the lake as some manifests have it."""
+
+    def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: Decoder, now: int) -> None:
+        self._storage = storage
+        self._manifests = manifests
+        self._decoder = decoder
+        self._now = now
+        self._suppression = Suppression(Tombstones(storage, manifests[0].lake_id))
+        self._oldest = LATEST  # of all times in the new topics
+        self._expired_before = max(manifest.expired_before for manifest in manifests)
+
+        # Retention deletes an event with the day on which its window began, which may be before its own day.
+        self._expired_events = defaultdict[str, int](int)
+        for manifest in manifests:
+            for flag, horizon in manifest.horizons.items():
+                if manifest.expired_before:
+                    limit = max(manifest.expired_before, horizon.events_since + horizon.longest_window)
+                    limit = min(limit, max(manifest.expired_before, horizon.decided_through + horizon.longest_window))
+                    self._expired_events[flag] = max(self._expired_events[flag], limit)
+
+    def find(
+        self,
+        reader: TopicReader,
+        kinds: Mapping[str, Kind],
+        spans: Mapping[tuple[str, int], OffsetSpan],
+        progress: Callable[[int, int], None],
+    ) -> Mirrored:
+        """Return the offsets in `spans` whose records the lake has, or has deleted; `kinds` is by topic."""
+        total = sum(span.end - span.first for span in spans.values())
+        if not total:
+            return {}
+
+        with closing(Scratch(_SCHEMAS)) as scratch:
+            done = 0
+            for topic, partition, records in reader.read(spans):
+                self._store_records(scratch, kinds[topic], topic, partition, records)
+                done += len(records)
+                progress(done, total)
+
+            for manifest in self._manifests:
+                with fencing(self._storage, manifest):
+                    for table, rows in self._lake_rows(manifest):
+                        scratch.add_table(table, _with_all_columns(rows, _SCHEMAS[table]))
+
+            scratch.define(_RULES)
+            mirrored: Mirrored = {}
+            for topic, partition, first, following in scratch.rows("FROM mirrored"):
+                mirrored.setdefault((topic, partition), []).append((first, following))
+            return mirrored
+
+    def _store_records(
+        self, scratch: Scratch, kind: Kind, topic: str, partition: int, records: Sequence[Record]
+    ) -> None:
+        decoded = self._decoder.decode(kind, topic, records, self._now)
+        self._oldest = min(self._oldest, record_time(min(record.timestamp for record in records)))
+
+        for events in filter(len, (decoded.events, decoded.unit_events)):
+            self._oldest = min(self._oldest, pc.min(events["event_time"]).value)
+            rows = table_of(pa.Table.from_batches([events]), {"partition": partition}, _SCHEMAS["arrived"])
+            scratch.add_table("arrived", rows)
+            scratch.add_table("deleted", rows.filter(pa.array(self._are_deleted(events))))
+
+        rejected = []
+        deleted = []
+        for refusal in decoded.refused:
+            place = (topic, partition, refusal.record.offset)
+            time = record_time(refusal.record.timestamp)
+            names = names_in(refusal.record, self._decoder.book)
+            rejected.append((*place, kind, time, names.event_time, names.unit or "", refusal.reason))
+            if time < self._expired_before:
+                deleted.append(place)
+        scratch.add("rejected", rejected)
+        scratch.add("deleted", deleted)
+
+    def _are_deleted(self, events: pa.RecordBatch) -> Booleans:
+        flags = Coded.of(events["flag_key"])
+        is_expired = times(events["event_time"]) < flags.numbers(self._expired_events.__getitem__)
+        is_expired |= flags.where("".__eq__) & (times(events["record_time"]) < self._expired_before)
+        return is_expired | self._suppression.are_forgotten(events)
+
+    def _lake_rows(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
+        """Yield the rows of a partition that the new topics may have, each with the name of its scratch table."""
+        for segment in manifest.segments:
+            for events in stored(segment, self._storage.source(segment)).tables(_SCHEMAS["known"].names):
+                yield "known", events
+
+        kinds = {(span.generation, span.topic): span.kind for each in self._manifests for span in each.logs()}
+        longest_window = max((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
+        for file in table_files(self._storage, manifest):
+            if file.table == "facts" or day_of(file) + DAY + longest_window < self._oldest:
+                continue
+            table = "refused" if file.table == "refused" else "known"
+            columns = {"generation", "topic", *_SCHEMAS[table].names} - {"kind"}  # not all files have the kind
+            for rows in read_table_file(self._storage, file, columns):
+                logs = Coded.of(rows["generation"]).paired(Coded.of(rows["topic"]))
+                yield table, rows.append_column("kind", logs.texts(lambda *log: kinds[log]))
+
+
+def _with_all_columns(rows: pa.Table, schema: pa.Schema) -> pa.Table:
+    missing = {field.name: pa.nulls(len(rows), field.type) for field in schema if field.name not in rows.column_names}
+    return table_of(rows, missing, schema)

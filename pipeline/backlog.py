@@ -1,0 +1,41 @@
+"""Delays the first close after a change of the partition count, until the backlog has reached its units.
+
+The backlog is what was unread at the change. Its records are in the partitions of the old count, so workers copy them
+to the end of their new partitions. A partition that closed windows before reading these copies would find them late.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from contracts.records import TopicOffsets
+from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import Manifest
+from sinks.storage import Storage
+
+
+@dataclass(slots=True)
+class Backlog:
+    """What one worker knows about the backlog of all partitions."""
+
+    storage: Storage
+    topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
+    _manifests: list[Manifest] = field(default_factory=list)
+    _ends: Mapping[str, TopicOffsets] | None = None  # of the topics, once they have all copies
+
+    def refresh(self) -> None:
+        """Check whether all workers have copied their part. Blocks, and raises the errors of the lake and of Kafka."""
+        if self._ends is not None:
+            return
+        self._manifests = newest_manifests(self.storage, self._manifests)
+        topics = [topic for manifest in self._manifests for topic in manifest.topics.values()]
+        # A checkpoint is committed only after the brokers have its copies.
+        if all(topic.next_offset >= topic.backlog_end for topic in topics):
+            self._ends = self.topic_offsets()
+
+    def allows_close(self, base: Manifest, next_offsets: Mapping[str, int]) -> bool:
+        """Return whether a partition that has read up to `next_offsets` may close windows."""
+        if not base.awaits_backlog:
+            return True
+        if self._ends is None:
+            return False
+        return all(next_offsets[name] >= topic.end[base.partition] for name, topic in self._ends.items())

@@ -1,0 +1,96 @@
+"""The checks that a worker runs at start. `evidence status` and `evidence topics check` run the same ones."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+
+from contracts.columns import KINDS
+from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, SettingsError, TopicsUnfit
+from contracts.flags import Contract
+from contracts.records import TopicOffsets
+from pipeline.read.continuity import check_continuity, check_group, lost_offsets, partition_count
+from pipeline.read.topics import out_of_range
+from pipeline.settings import Settings
+from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake
+from sinks.committing.manifest import Manifest
+from sinks.storage import Storage, way_out
+
+
+def start_problems(
+    settings: Settings, storage: Storage, topics: Mapping[str, TopicOffsets], contracts: Iterable[Contract]
+) -> Iterator[EvidenceError]:
+    """Yield each reason why a worker cannot start, once. `topics` has the state of all three source topics."""
+    lake_id = read_lake(storage) if storage.exists(LAKE_FILE) else "(not created yet)"
+    manifests = newest_manifests(storage)
+    checks: list[Callable[[], object]] = [
+        partial(partition_count, topics),
+        partial(check_group, settings, lake_id, min(topic.partitions for topic in topics.values())),
+        partial(_check_retention, settings, contracts),
+        *(partial(check_continuity, manifest, topics, lake_id) for manifest in manifests),
+        partial(_check_kinds, settings, manifests),
+        partial(_check_ends, settings, manifests, topics),
+        partial(_check_segments, storage, manifests),
+    ]
+    reported = set()
+    for check in checks:
+        try:
+            check()
+        except EvidenceError as problem:
+            if str(problem) not in reported:
+                reported.add(str(problem))
+                yield problem
+
+
+def known_start_problems(
+    settings: Settings, storage: Storage, topics: Mapping[str, TopicOffsets], contracts: Iterable[Contract]
+) -> list[EvidenceError]:
+    """Return the same without checks that got no answer: a command may have fewer permissions than the workers."""
+    problems = start_problems(settings, storage, topics, contracts)
+    return [problem for problem in problems if type(problem) is not KafkaUnavailable]
+
+
+def truncated_partitions(
+    settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]
+) -> dict[tuple[str, int], int]:
+    """Return the lake's next offset by topic and partition, where the topic now ends before it."""
+    suspects = {}
+    for manifest in manifests:
+        for read in manifest.topics.values():
+            topic = topics.get(read.name)
+            if topic and read.is_topic(topic.topic_id) and read.next_offset > topic.end.get(manifest.partition, 2**63):
+                suspects[read.name, manifest.partition] = read.next_offset
+    # Only a fetch is proof: workers may have read on since the ends were listed.
+    return {place: suspects[place] for place in sorted(out_of_range(settings, suspects))}
+
+
+def _check_retention(settings: Settings, contracts: Iterable[Contract]) -> None:
+    if problem := settings.too_short(contracts):
+        raise SettingsError(problem)
+
+
+def _check_kinds(settings: Settings, manifests: Sequence[Manifest]) -> None:
+    """Raise TopicsUnfit if the settings name the lake's topics for other kinds of event."""
+    kinds = dict(zip(settings.topics, KINDS, strict=True))
+    for manifest in manifests:
+        for kind, read in manifest.topics.items():
+            if kinds.get(read.name, kind) != kind:
+                raise TopicsUnfit(
+                    f"the lake has read {kind}s from topic {read.name}, not {kinds[read.name]}s; "
+                    "correct EVIDENCE_*_TOPIC, or continue this lake with: evidence topics adopt"
+                )
+
+
+def _check_ends(settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> None:
+    for (name, partition), next_offset in truncated_partitions(settings, manifests, topics).items():
+        raise lost_offsets(name, partition, next_offset, topics[name].first[partition], topics[name].end[partition])
+
+
+def _check_segments(storage: Storage, manifests: Sequence[Manifest]) -> None:
+    existing = set(storage.list("segments"))
+    for manifest in manifests:
+        missing = manifest.live() - existing
+        if missing and Lineage(storage, manifest.partition).seqs()[-1] <= manifest.seq:
+            name = min(missing)
+            raise DamagedFile(
+                f"{name} is named by manifest {manifest.seq} of partition {manifest.partition} but is gone; "
+                f"{way_out(name)}"
+            )

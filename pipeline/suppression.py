@@ -1,0 +1,81 @@
+"""Which records a partition drops on arrival, because the lake has them already or has deleted them on purpose.
+
+The account counts their offsets as `removed`. Live traffic is newer than every cutoff, and takes no lookups.
+"""
+
+from bisect import bisect_right
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from operator import itemgetter
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.flags import ALLOWED_EARLINESS
+from sinks.committing.manifest import Manifest, Range
+from sinks.formats.arrays import Booleans, Coded, entries, times
+from sinks.maintenance.tombstones import NOT_FORGOTTEN, Cutoff, Tombstones, attribute_id
+
+
+@dataclass(slots=True)
+class Suppression:
+    """The rules by which one partition drops records."""
+
+    tombstones: Tombstones | None = None
+    mirrored: Mapping[str, Sequence[Range]] = field(default_factory=dict)
+    """By topic: sorted offsets of records that an earlier generation has read."""
+    _expired_before: dict[str, int] = field(default_factory=dict)  # event time by flag key
+
+    def follow(self, manifest: Manifest) -> None:
+        """Take note of what retention has deleted."""
+        for flag, horizon in manifest.horizons.items():
+            if horizon.events_since:
+                limit = horizon.events_since - ALLOWED_EARLINESS
+                self._expired_before[flag] = max(limit, self._expired_before.get(flag, 0))
+
+    def mirrored_until(self, topic: str) -> int:
+        """Return the offset from which on no record of the topic is mirrored."""
+        ranges = self.mirrored.get(topic)
+        return ranges[-1][1] if ranges else 0
+
+    def is_mirrored(self, topic: str, offset: int) -> bool:
+        ranges = self.mirrored[topic]
+        index = bisect_right(ranges, offset, key=itemgetter(0)) - 1
+        return index >= 0 and offset < ranges[index][1]
+
+    def cutoff(self, identifier: str | None) -> Cutoff:
+        """Return which records of an ID are forgotten."""
+        if identifier is None or self.tombstones is None:
+            return NOT_FORGOTTEN
+        return self.tombstones.cutoff(identifier)
+
+    def are_expired(self, events: pa.RecordBatch) -> Booleans:
+        """Return which events belong to days that retention has deleted of their flag."""
+        if not self._expired_before:
+            return np.zeros(len(events), np.bool_)
+        limits = Coded.of(events["flag_key"]).numbers(lambda flag: self._expired_before.get(flag, 0))
+        return times(events["event_time"]) < limits
+
+    def are_forgotten(self, events: pa.RecordBatch) -> Booleans:
+        """Return which events `evidence forget` has removed, or would have if the lake had had them."""
+        is_forgotten = np.zeros(len(events), np.bool_)
+        if self.tombstones is None or self.tombstones.latest == NOT_FORGOTTEN:
+            return is_forgotten
+
+        event_times = times(events["event_time"])
+        record_times = times(events["record_time"])
+        latest = self.tombstones.latest
+        rows = np.flatnonzero((event_times <= latest.event_time) | (record_times <= latest.record_time))
+        if not len(rows):
+            return is_forgotten
+
+        units = Coded.of(events["unit_id"].take(pa.array(rows)))
+        names, values, owners = entries(pa.chunked_array([events["attributes"].take(pa.array(rows))]))
+        pairs = Coded.of(names).paired(Coded.of(values))
+        attributes = Coded(pairs.codes, [attribute_id(name, value) for name, value in pairs.values])
+
+        for identifiers, at in ((units, rows), (attributes, rows[owners])):
+            cutoffs = np.array([*map(self.cutoff, identifiers.values)], np.int64).reshape(-1, 2)[identifiers.codes]
+            is_covered = (event_times[at] <= cutoffs[:, 0]) | (record_times[at] <= cutoffs[:, 1])
+            is_forgotten[at[is_covered]] = True
+        return is_forgotten

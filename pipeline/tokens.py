@@ -1,0 +1,206 @@
+"""The tokens of SASL OAUTHBEARER: from Amazon's IAM, from an OpenID provider, or printed by a command.
+
+All clients of a process share one `Tokens`, which gets the next token before the last one expires.
+"""
+
+import base64
+import binascii
+import json
+import logging
+import os
+import shlex
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from http.client import HTTPException
+from typing import Final
+from urllib.error import HTTPError, URLError
+from urllib.parse import quote, urlencode
+from urllib.request import Request, urlopen
+
+from contracts.errors import KafkaUnavailable, SettingsError
+from sinks.extras import remedy
+
+log = logging.getLogger(__name__)
+
+TOKEN_TIMEOUT_S: Final = 30.0
+"""How long a command or provider may take."""
+
+RENEW_AT: Final = 0.75
+"""The part of a token's life after which the next one is fetched; librdkafka asks for it at 0.8."""
+
+UNKNOWN_LIFE_S: Final = 300.0
+"""How long a token is used that does not say when it expires."""
+
+
+@dataclass(frozen=True, slots=True)
+class TokenSource:
+    """Where tokens come from; one of the first three fields is set."""
+
+    msk_region: str | None
+    command: str | None
+    url: str | None
+    scope: str | None
+    client_id: str
+    client_secret: str = field(repr=False)
+    extensions: str
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """A token, valid until `expires_at` (s)."""
+
+    value: str = field(repr=False)
+    expires_at: float
+
+
+class Tokens:
+    """The current token of a source, as both clients ask for it. Threads may share it."""
+
+    def __init__(
+        self, fetch: Callable[[], Token], extensions: Mapping[str, str] = {}, clock: Callable[[], float] = time.time
+    ) -> None:
+        """Fetch nothing yet. `extensions` are sent with each token."""
+        self._fetch = fetch
+        self._extensions = dict(extensions)
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._token = Token("", 0.0)
+        self._renew_at = 0.0
+
+    def current(self) -> Token:
+        """Return a valid token. Raises KafkaUnavailable if the last one has expired and there is no other."""
+        with self._lock:
+            now = self._clock()
+            if now >= self._renew_at:
+                try:
+                    self._token = self._fetch()
+                except KafkaUnavailable as error:
+                    if now >= self._token.expires_at:
+                        raise
+                    log.warning("%s; the last token is valid for %d s", error, self._token.expires_at - now)
+                self._renew_at = now + RENEW_AT * (self._token.expires_at - now)
+            return self._token
+
+    def for_librdkafka(self, _: object) -> tuple[str, float, str, dict[str, str]]:
+        """Return the current token as librdkafka's `oauth_cb` does; librdkafka asks again after an error."""
+        try:
+            token = self.current()
+        except KafkaUnavailable as error:
+            log.warning("%s", error)  # librdkafka drops it
+            raise
+        return token.value, token.expires_at, "", self._extensions
+
+    def extensions(self) -> dict[str, str]:
+        return self._extensions
+
+
+@cache
+def tokens_for(source: TokenSource) -> Tokens:
+    """Return the tokens of a connection with OAUTHBEARER, the same for the whole process."""
+
+    def fetch() -> Token:
+        if source.msk_region is not None:
+            return _from_iam(source.msk_region)
+        if source.command is not None:
+            return _from_command(source.command)
+        return _from_provider(source)
+
+    pairs = [part.strip().partition("=") for part in source.extensions.split(",") if part.strip()]
+    return Tokens(fetch, {name: value for name, _, value in pairs})
+
+
+def _from_iam(region: str) -> Token:
+    try:
+        from aws_msk_iam_sasl_signer import MSKAuthTokenProvider  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError:
+        raise SettingsError(
+            f"EVIDENCE_KAFKA_MSK_REGION={region}: support for Amazon MSK is not installed; {remedy('msk')}"
+        ) from None
+    # MSK rejects a reauthentication under another principal, and the SDK would name each session after its start time.
+    os.environ.setdefault("AWS_ROLE_SESSION_NAME", "evidence-pipeline")
+    try:
+        value, expires_ms = MSKAuthTokenProvider.generate_auth_token(region)
+    except Exception as error:  # noqa: BLE001 - whatever the AWS SDK raises; an AttributeError if it finds nothing
+        why = "no credentials found" if isinstance(error, AttributeError) else _line(str(error))
+        raise KafkaUnavailable(
+            f"no token for Amazon MSK in {region} ({why}); give this process a role, or set AWS_PROFILE or "
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        ) from None
+    return Token(value, expires_ms / 1_000)
+
+
+def _from_command(command: str) -> Token:
+    try:
+        ended = subprocess.run(  # noqa: S603 - the operator's own command
+            shlex.split(command),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TOKEN_TIMEOUT_S,
+            check=False,
+        )
+        if ended.returncode == 0:
+            return _token(ended.stdout)
+        why = f"it ends with exit code {ended.returncode}: {_line(ended.stderr) or 'it says nothing'}"
+    except subprocess.TimeoutExpired:
+        why = f"it takes more than {TOKEN_TIMEOUT_S:.0f} s"
+    except (OSError, ValueError) as error:
+        why = _line(error.strerror or "") if isinstance(error, OSError) else str(error)
+    raise KafkaUnavailable(f"no token from EVIDENCE_KAFKA_TOKEN_COMMAND ({why}); correct it, and try it in a shell")
+
+
+def _from_provider(source: TokenSource) -> Token:
+    url = source.url or ""
+    grant = {"grant_type": "client_credentials"} | ({"scope": source.scope} if source.scope else {})
+    client = f"{quote(source.client_id, safe='')}:{quote(source.client_secret, safe='')}"
+    login = {"Authorization": f"Basic {base64.b64encode(client.encode()).decode()}"}
+    try:
+        request = Request(url, urlencode(grant).encode(), login)  # noqa: S310 - the settings check it
+        with urlopen(request, timeout=TOKEN_TIMEOUT_S) as answer:  # noqa: S310
+            return _token(answer.read().decode())
+    except HTTPError as error:
+        why = f"it answers {error.code}: {_refusal(error.read())}"
+    except (OSError, HTTPException, ValueError) as error:
+        why = _line(str(error.reason if isinstance(error, URLError) else error))
+    raise KafkaUnavailable(
+        f"no token from {url} ({why}); correct EVIDENCE_KAFKA_TOKEN_URL, _TOKEN_SCOPE, _SASL_USERNAME or _SASL_PASSWORD"
+    )
+
+
+def _token(text: str) -> Token:
+    """Return the token in an answer of a token endpoint, or one that stands alone; ValueError without one."""
+    text = text.strip()
+    life = None
+    if text.startswith("{"):
+        answer = json.loads(text)
+        text, life = str(answer.get("access_token") or ""), answer.get("expires_in")
+    if not text or not text.isascii() or any(part.isspace() for part in text):
+        raise ValueError("there is no token in its output")
+    return Token(text, _expiry(text) if life is None else time.time() + float(life))
+
+
+def _expiry(token: str) -> float:
+    """Return when a JSON Web Token expires; of any other token this is not known."""
+    try:
+        body = token.split(".")[1]
+        return float(json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))["exp"])
+    except (IndexError, KeyError, TypeError, ValueError, binascii.Error):
+        return time.time() + UNKNOWN_LIFE_S
+
+
+def _refusal(body: bytes) -> str:
+    try:
+        answer = json.loads(body)
+        return _line(str(answer.get("error_description") or answer["error"]))
+    except (AttributeError, KeyError, ValueError):
+        return "no reason given"
+
+
+def _line(text: str) -> str:
+    """Return the last line of a message: that of a traceback has the reason."""
+    lines = text.strip().splitlines()
+    return lines[-1].strip()[:300] if lines else ""

@@ -1,0 +1,58 @@
+"""The positions of records: generation, topic, partition and offset.
+
+Rows of tables have all four as columns. Rows of segments omit generation and partition, unless the event was carried
+over from an earlier generation.
+"""
+
+from collections.abc import Mapping
+from typing import Final, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from sinks.committing.manifest import Log, Range
+from sinks.formats.arrays import Booleans, Coded, Integers
+
+POSITION: Final = ["generation", "topic", "partition", "offset"]
+ORIGIN: Final = ["origin_generation", "origin_partition"]
+
+Offsets: TypeAlias = Mapping[Log, Integers]
+
+
+def with_positions(events: pa.Table, generation: int, partition: int) -> pa.Table:
+    """Add the columns `generation` and `partition` to rows of a segment of that generation and partition."""
+    events = events.append_column("generation", events["origin_generation"].fill_null(generation))
+    return events.append_column("partition", events["origin_partition"].fill_null(partition))
+
+
+def offsets_by_log(records: pa.Table) -> dict[Log, Integers]:
+    """Return the offsets of rows that have the columns `POSITION`."""
+    logs = _logs(records)
+    offsets = records["offset"].to_numpy()
+    return {Log(*log): offsets[logs.codes == code] for code, log in enumerate(logs.values)}
+
+
+def are_among(records: pa.Table, offsets: Offsets) -> Booleans:
+    """Return which rows have one of the offsets, which must be sorted."""
+    is_among = np.zeros(len(records), np.bool_)
+    logs = _logs(records)
+    for code, log in enumerate(logs.values):
+        known = offsets.get(Log(*log), ())
+        if len(known):
+            in_log = logs.codes == code
+            asked = records["offset"].to_numpy()[in_log]
+            is_among[in_log] = np.take(known, np.searchsorted(known, asked), mode="clip") == asked
+    return is_among
+
+
+def as_ranges(offsets: Integers) -> list[Range]:
+    """Return sorted offsets as half-open ranges."""
+    if not len(offsets):
+        return []
+    starts = np.flatnonzero(np.diff(offsets, prepend=-2) != 1)
+    ends = np.append(starts[1:], len(offsets)) - 1
+    return [*zip(offsets[starts].tolist(), (offsets[ends] + 1).tolist(), strict=True)]
+
+
+def _logs(records: pa.Table) -> Coded:
+    return Coded.of(records["generation"]).paired(Coded.of(records["topic"]), Coded.of(records["partition"]))

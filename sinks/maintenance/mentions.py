@@ -1,0 +1,225 @@
+"""Finds and replaces IDs where they are not the unit of a row: in attributes, keys, headers, event IDs and raw records.
+
+An ID is mentioned where it stands between characters that are no letters or digits: plain, percent-encoded or with JSON
+escapes. Short IDs, such as `42` or `pro`, would match unrelated values, so only whole values are compared with them.
+"""
+
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, unquote
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from sinks.formats.arrays import Booleans, entries
+
+SHORTEST: Final = 5
+"""Characters of an ID that is searched inside of texts."""
+
+_WORD: Final = re.compile(r"[0-9A-Za-z\x80-\U0010ffff]+")
+_WORDS_ONLY: Final = bytes(byte if _WORD.match(chr(byte)) else ord(" ") for byte in range(256))
+_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*')
+_BETWEEN_WORDS: Final = r"(?<![^\W_])(?<!\d\.){}(?![^\W_])"
+_STANDING_ALONE: Final = r"(?<![\w.@+-]){}(?![\w@+-]|\.\w)"  # ann@example.com is not in jo.ann@example.com
+_MOST_WORDS: Final = 8  # of an ID that is looked for inside of a longer text by its hash
+_FEW: Final = 16  # words for which a plain search of the bytes is quicker than splitting them
+
+_NOT_FROM_RECORDS: Final = frozenset({"kind", "topic", "reason", "stage", "contract_version", "flags", "state"})
+
+
+class Mention(NamedTuple):
+    """An ID in a row of another unit."""
+
+    identifier: str
+    column: str
+    name: str = ""
+    """The name of the attribute, or the unit ID that contains the ID."""
+
+
+class Mentions:
+    """Searches rows for some IDs."""
+
+    def __init__(self, ids: Collection[str], pseudonym: Callable[[str], str], metric_fields: Collection[str]) -> None:
+        """Index the IDs. A number in one of the `metric_fields` is a measurement, even if it equals an ID."""
+        self._ids = frozenset(ids)
+        self._pseudonym = pseudonym
+        self._metric_fields = {*metric_fields, "value"}
+        long_ids = [identifier for identifier in ids if len(identifier) >= SHORTEST]
+        self._numbers = {float(each): each for each in long_ids if re.fullmatch(r"[1-9][0-9]*", each)}
+
+        # Each spelling is looked up by its rarest word, so the time does not grow with the number of IDs.
+        spellings = {spelling: each for each in long_ids for spelling in (each, quote(each, safe=""))}
+        frequency = Counter(word for each in long_ids for word in _WORD.findall(each))
+        self._by_word = defaultdict[str, dict[str, str]](dict)
+        for spelling, identifier in spellings.items():
+            words = _WORD.findall(spelling)
+            if words:
+                rarest = min(words, key=lambda word: (frequency[word], word.isalpha(), -len(word)))
+                self._by_word[rarest][spelling] = identifier
+        self._word_set = pa.array([word.encode() for word in self._by_word], pa.binary())
+        self._id_set = pa.array([identifier.encode() for identifier in ids], pa.binary())
+
+    def candidates(self, rows: pa.Table) -> Booleans:
+        """Return which rows may mention an ID; no other row does."""
+        may_mention = np.zeros(len(rows), np.bool_)
+        for name in set(rows.column_names) - _NOT_FROM_RECORDS:
+            may_mention |= self._search_array(rows[name].combine_chunks())
+        if self._numbers and "values" in rows.column_names:
+            _, numbers, owners = entries(rows["values"])
+            may_mention[owners[np.isin(numbers.to_numpy(), [*self._numbers])]] = True
+        return may_mention
+
+    def in_row(self, row: dict[str, Any]) -> set[Mention]:
+        """Return the mentions in a row; only those in its unit ID if there are any, since all its texts repeat that."""
+        unit = row.get("unit_id") or ""
+        if in_unit := self.in_text(unit):
+            return {Mention(identifier, "unit_id", unit) for identifier in in_unit}
+
+        mentions = set()
+        for name, value in row.get("attributes") or ():
+            found = self.in_text(name) | self.in_text(value) | (self._ids & {value})
+            mentions |= {Mention(identifier, "attributes", name) for identifier in found}
+        for name, number in row.get("values") or ():
+            if self._is_id(name, number):
+                mentions.add(Mention(self._numbers[number], "values"))
+        mentions |= {Mention(identifier, "key") for identifier in self._ids.intersection(_texts(row.get("key")))}
+        for column in row.keys() - _NOT_FROM_RECORDS - {"attributes"}:
+            for text in _texts(row[column]):
+                mentions |= {Mention(identifier, column) for identifier in self.in_text(text)}
+        return mentions
+
+    def in_text(self, text: str) -> set[str]:
+        """Return the IDs that a text mentions."""
+        if "\\" in text:
+            text += " " + _JSON_TOKEN.sub(lambda token: _unescape(token[0]), text)
+        spellings = self._spellings(text).items()
+        return {each for spelling, each in spellings if re.search(_BETWEEN_WORDS.format(re.escape(spelling)), text)}
+
+    def erase_row(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Return the row with pseudonyms in place of the IDs, in the columns that the join does not depend on."""
+        if self.in_text(row.get("unit_id") or ""):
+            return row
+        erasers: dict[str, Callable[[Any], object]] = {
+            "attributes": lambda pairs: [(self.erase(name), self.erase(text, _STANDING_ALONE)) for name, text in pairs],
+            "segments": lambda names: [*map(self.erase, names)],
+            "values": self._erase_numbers,
+            "event_id": self.erase,
+            "trace_id": self.erase,
+            "key": lambda key: _as_text(key, self.erase_value),
+            "headers": lambda headers: [
+                {"key": self.erase(header["key"]), "value": _as_text(header["value"], self.erase)} for header in headers
+            ],
+            "value": lambda value: _as_text(value, self._erase_json),
+        }
+        if "stage" in row:  # a refused record, whose names may be anything
+            erasers |= {"flag_key": self.erase, "variation": self.erase}
+        return row | {column: erase(row[column]) for column, erase in erasers.items() if row.get(column)}
+
+    def erase(self, text: str, pattern: str = _BETWEEN_WORDS) -> str:
+        """Return a text with pseudonyms in place of the IDs that it mentions."""
+        for spelling, identifier in self._spellings(text).items():
+            text = re.sub(pattern.format(re.escape(spelling)), self._pseudonym(identifier), text)
+        return text
+
+    def erase_value(self, text: str) -> str:
+        """Do what `erase` does, and also replace a text that is a short ID."""
+        return self._pseudonym(text) if text in self._ids else self.erase(text)
+
+    def _erase_json(self, text: str) -> str:
+        def erase_token(token: re.Match[str]) -> str:
+            plain = _unescape(token[0])
+            erased = self.erase(plain)
+            return token[0] if erased == plain else json.dumps(erased)
+
+        return self.erase(_JSON_TOKEN.sub(erase_token, text))
+
+    def _erase_numbers(self, numbers: list[tuple[str, float]]) -> list[tuple[str, float]]:
+        return [
+            (self._pseudonym(name), 0.0) if self._is_id(name, number) else (self.erase(name), number)
+            for name, number in numbers
+        ]
+
+    def _is_id(self, field: str, number: float) -> bool:
+        return number in self._numbers and field not in self._metric_fields
+
+    def _spellings(self, text: str) -> dict[str, str]:
+        """Return the spellings that may be in a text, the longest first, each with its ID."""
+        spellings: dict[str, str] = {}
+        for word in _WORD.findall(text):
+            spellings |= self._by_word.get(word, {})
+        return dict(sorted(spellings.items(), key=lambda item: -len(item[0])))
+
+    def _search_array(self, array: pa.Array) -> Booleans:
+        kind = array.type
+        if pa.types.is_string(kind) or pa.types.is_binary(kind):
+            return self._search_texts(array.cast(pa.binary()))
+        if pa.types.is_dictionary(kind):
+            return np.append(self._search_array(array.dictionary), [False])[array.indices.fill_null(-1)]  # type: ignore[no-any-return]
+        if pa.types.is_map(kind):
+            return self._search_array(array.cast(pa.list_(pa.struct([kind.key_field, kind.item_field]))))
+
+        is_hit = np.zeros(len(array), np.bool_)
+        if pa.types.is_list(kind):
+            is_hit[pc.list_parent_indices(array).to_numpy()[self._search_array(array.flatten())]] = True
+        elif pa.types.is_struct(kind):
+            for child in array.flatten():
+                is_hit |= self._search_array(child)
+        return is_hit
+
+    def _search_texts(self, texts: pa.Array) -> Booleans:
+        is_hit: Booleans = pc.is_in(texts, self._id_set).to_numpy(zero_copy_only=False, writable=True)
+        validity, offsets, buffer = texts.buffers()
+        data = buffer.to_pybytes() if buffer else b""
+        if b"\\" in data:
+            is_hit |= pc.match_substring(texts, "\\").fill_null(fill_value=False).to_numpy(zero_copy_only=False)
+        if len(self._by_word) <= _FEW and not any(word.encode() in data for word in self._by_word):
+            return is_hit
+
+        buffers = [validity, offsets, pa.py_buffer(data.translate(_WORDS_ONLY))]
+        words = pc.ascii_split_whitespace(pa.Array.from_buffers(pa.string(), len(texts), buffers, offset=texts.offset))
+        is_known = pc.is_in(words.flatten().view(pa.binary()), self._word_set)
+        is_hit[pc.list_parent_indices(words).filter(is_known).to_numpy()] = True
+        return is_hit
+
+
+def possible_ids(text: str) -> set[str]:
+    """Return the parts of a text that could be a mention, for a lookup in a list that has only hashes."""
+    values = [_unescape(token) for token in _JSON_TOKEN.findall(text)] if "{" in text else [text]
+    parts = set()
+    for value in {*values, *map(unquote, values)}:
+        parts.add(value)
+        words = [*_WORD.finditer(value)]
+        for index, first in enumerate(words):
+            parts.update(value[first.start() : last.end()] for last in words[index : index + _MOST_WORDS])
+    return {part for part in parts if len(part) >= SHORTEST}
+
+
+def _texts(cell: object) -> Iterator[str]:
+    """Yield all texts in a cell."""
+    if isinstance(cell, str):
+        yield cell
+    elif isinstance(cell, bytes):
+        yield cell.decode(errors="surrogateescape")
+    elif isinstance(cell, dict | list | tuple):
+        for inner in cell.values() if isinstance(cell, dict) else cell:
+            yield from _texts(inner)
+
+
+def _as_text(cell: str | bytes | None, change: Callable[[str], str]) -> str | bytes | None:
+    """Apply a function of texts to a cell that may be bytes."""
+    if isinstance(cell, bytes):
+        return change(cell.decode(errors="surrogateescape")).encode(errors="surrogateescape")
+    return cell and change(cell)
+
+
+def _unescape(token: str) -> str:
+    """Return the content of a JSON string; any other token as it is."""
+    with suppress(ValueError):
+        if token.startswith('"'):
+            return str(json.loads(token))
+    return token

@@ -1,0 +1,52 @@
+"""Reads the state that later closes need: the undecided events of a partition, and recently closed windows."""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+import pyarrow as pa
+
+from contracts.durations import DAY
+from sinks.committing.archives import table_files
+from sinks.committing.manifest import Horizon, Manifest, SegmentRef
+from sinks.formats.arrays import Coded, times
+from sinks.formats.positions import POSITION, Offsets, are_among, with_positions
+from sinks.formats.segments import RESIDUE, SEGMENT, hashed, stored
+from sinks.formats.tables import day_of, read_table_file
+from sinks.maintenance.rewriting import Removed
+from sinks.storage import Storage
+
+
+def decided_offsets(storage: Storage, manifest: Manifest) -> Offsets:
+    """Return the offsets of a partition's decided events, at least of all that its segments still contain."""
+    if not manifest.segments:
+        return {}
+    oldest = min(segment.min_event_time for segment in manifest.segments)
+    longest_window = max((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
+
+    decided = Removed()
+    for file in table_files(storage, manifest):
+        if file.table in {"events", "unjoined"} and day_of(file) + DAY > oldest - longest_window:
+            for rows in read_table_file(storage, file, POSITION):
+                decided.add(rows)
+    return decided.offsets()
+
+
+def undecided_events(
+    storage: Storage, manifest: Manifest, segments: Iterable[SegmentRef], decided: Offsets
+) -> Iterator[pa.Table]:
+    """Yield the rows of segments that are not `decided`, with their positions, a batch at a time."""
+    for segment in segments:
+        for rows in stored(segment, storage.source(segment)).tables(SEGMENT.names):
+            events = with_positions(rows, manifest.generation, manifest.partition)
+            yield events.filter(pa.array(~are_among(events, decided)))
+
+
+def closed_windows(storage: Storage, manifest: Manifest, horizons: Mapping[str, Horizon]) -> Iterator[pa.Table]:
+    """Yield, as rows of residue, the windows in a partition's fact files that a close with these horizons needs."""
+    needed_after = {flag: horizon.decided_through - horizon.longest_window for flag, horizon in horizons.items()}
+    earliest_start = min((needed_after[flag] - horizons[flag].longest_window for flag in horizons), default=0)
+
+    for file in table_files(storage, manifest):
+        if file.table == "facts" and day_of(file) + DAY > earliest_start:
+            for facts in read_table_file(storage, file, RESIDUE.names):
+                after = Coded.of(facts["flag_key"]).numbers(lambda flag: needed_after.get(flag, 0))
+                yield hashed(facts.filter(pa.array(times(facts["window_end"]) > after))).cast(RESIDUE)

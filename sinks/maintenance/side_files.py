@@ -1,0 +1,53 @@
+"""Erases forgotten IDs from the files of a lake that no manifest names: replay history, signals and the like."""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from sinks.committing.archives import table_files
+from sinks.committing.commit import MARKER
+from sinks.committing.lineage import newest_manifests
+from sinks.maintenance.mentions import Mentions
+from sinks.storage import Storage, parallel
+
+_FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why"})
+"""The fields of replays and signals that may quote a record or a person."""
+
+
+def erase_in_histories(storage: Storage, mentions: Mentions, *, dry_run: bool) -> int:
+    """Replace the IDs in replay history and signals; return the number of files that had one."""
+
+    def erase_file(name: str) -> bool:
+        with suppress(FileNotFoundError, ValueError):  # a marker, which has no content
+            content = json.loads(storage.read(name))
+            erased = _erase(content, mentions, is_free_text=False)
+            if erased != content and not dry_run:
+                storage.replace(name, json.dumps(erased).encode())
+            return bool(erased != content)
+        return False
+
+    return sum(parallel(erase_file, storage.list("replays", "signals")))
+
+
+def unreachable_files(storage: Storage, mentions: Mentions) -> Iterator[str]:
+    """Yield a sentence about each file that may have one of the IDs, and that must not or cannot be changed."""
+    for name in storage.list("contracts"):
+        if ids := mentions.in_text(storage.read(name).decode(errors="replace")):
+            yield f"the stored flag file {name} contains {min(ids)}; it cannot be changed, since facts depend on it"
+
+    listed = storage.list("tables")
+    manifests = newest_manifests(storage)
+    named = {file.name for manifest in manifests for file in table_files(storage, manifest)}
+    named.update(*(manifest.replaced for manifest in manifests))
+    for name in listed:
+        if name not in named and "/_delta_log/" not in name and MARKER not in name and storage.exists(name):
+            yield f"{name} was not searched, since no manifest names it; delete it"
+
+
+def _erase(node: object, mentions: Mentions, *, is_free_text: bool) -> object:
+    if isinstance(node, dict):
+        return {
+            key: _erase(value, mentions, is_free_text=is_free_text or key in _FREE_TEXT) for key, value in node.items()
+        }
+    return mentions.erase_value(node) if isinstance(node, str) and is_free_text else node

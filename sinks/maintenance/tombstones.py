@@ -1,0 +1,80 @@
+"""The list that keeps forgotten records from returning through a replay, a backfill or a mirrored cluster.
+
+It holds hashes, salted with the lake's ID, and no IDs. Each file in `forgotten/` is a part of the list.
+"""
+
+from collections.abc import Callable, Mapping
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+import msgspec
+
+from contracts.errors import DamagedFile
+from sinks.storage import Storage
+
+_DIRECTORY: Final = "forgotten"
+
+
+class Cutoff(NamedTuple):
+    """Which records of an ID are forgotten: those up to either time, in µs. Later records are new."""
+
+    event_time: int = -1
+    record_time: int = -1
+
+    def extended(self, other: "Cutoff") -> "Cutoff":
+        return Cutoff(max(self.event_time, other.event_time), max(self.record_time, other.record_time))
+
+
+NOT_FORGOTTEN: Final = Cutoff()
+
+
+def attribute_id(name: str, value: str) -> str:
+    """Return the ID under which the units with an attribute are forgotten."""
+    return f"{name}\0{value}"
+
+
+class Tombstones:
+    """The forgotten IDs of a lake, as of the last `refresh`."""
+
+    def __init__(self, storage: Storage, lake_id: str) -> None:
+        """Read the list."""
+        self.latest = NOT_FORGOTTEN
+        """No record after both of its times is forgotten, so live traffic needs no lookups."""
+        self._storage = storage
+        self._salt = lake_id.encode()
+        self._cutoffs: dict[str, Cutoff] = {}
+        self._files: set[str] = set()
+        self.refresh()
+
+    def cutoff(self, identifier: str) -> Cutoff:
+        """Return which records of an ID are forgotten."""
+        return self._cutoffs.get(self._digest(identifier), NOT_FORGOTTEN)
+
+    def refresh(self) -> None:
+        """Read what was added since the last call. Raises DamagedFile."""
+        while unread := set(self._storage.list(_DIRECTORY)) - self._files:
+            for name in unread:
+                try:
+                    self._merge(msgspec.json.decode(self._storage.read(name), type=dict[str, Cutoff]))
+                except FileNotFoundError:
+                    pass  # it was merged into a file that the next listing has
+                except msgspec.DecodeError:
+                    raise DamagedFile(f"{name} is damaged; restore it from a backup of the lake") from None
+                self._files.add(name)
+
+    def add(self, cutoffs: Mapping[str, Cutoff], new_id: Callable[[], str]) -> None:
+        """Add IDs durably, in a file that replaces all those that were read."""
+        self.refresh()
+        self._merge({self._digest(identifier): cutoff for identifier, cutoff in cutoffs.items()})
+        name = f"{_DIRECTORY}/{new_id()}.json"
+        self._storage.create_once(name, msgspec.json.encode(self._cutoffs, order="sorted"))
+        self._storage.delete(*self._files - {name})
+        self._files = {name}
+
+    def _merge(self, cutoffs: Mapping[str, Cutoff]) -> None:
+        for digest, cutoff in cutoffs.items():
+            self._cutoffs[digest] = cutoff.extended(self._cutoffs.get(digest, NOT_FORGOTTEN))
+            self.latest = self.latest.extended(cutoff)
+
+    def _digest(self, identifier: str) -> str:
+        return blake2b(self._salt + identifier.encode(errors="replace"), digest_size=16).hexdigest()
