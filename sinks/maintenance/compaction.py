@@ -58,7 +58,7 @@ def decided_through(manifest: Manifest) -> int:
 
 
 def groups_to_merge(files: Iterable[FileRef], through: int, fewest: int = FEWEST) -> list[Group]:
-    """Return what to merge, oldest first, at most one group a table and day.
+    """Return what to merge, oldest first, at most one group per table, day and writing partition.
 
     Of days that ended by `through` (µs), a group has at least `fewest` files and about `TARGET` bytes at most, smallest
     files first. A file is left out while it is much larger than all smaller ones together. So a few late rows do not

@@ -24,15 +24,16 @@ from tests.sinks.compacting import Died, all_rows, assert_published, dying, lab_
 from tests.sinks.rows import DAY, manifest
 
 MONTH = 30 * DAY
-DIRECTORY = "tables/facts/dt=1970-01-03"
 KIB = 1 << 10
 
 
-def files(*sizes: int, day: str = "1970-01-03", table: str = "facts") -> list[FileRef]:
-    return [
-        FileRef(table=table, name=f"tables/{table}/dt={day}/{number}.parquet", rows=1, size=size, crc32=0, columns=99)
-        for number, size in enumerate(sizes)
-    ]
+def table_file(seq: int, size: int, table: str = "facts", partition: int = 0) -> FileRef:
+    name = f"tables/{table}/dt=1970-01-03/p{partition:05d}-{seq:012d}-writer.parquet"
+    return FileRef(table=table, name=name, rows=1, size=size, crc32=0, columns=99)
+
+
+def files(*sizes: int, table: str = "facts", partition: int = 0) -> list[FileRef]:
+    return [table_file(seq, size, table, partition) for seq, size in enumerate(sizes)]
 
 
 def calls_of_a_compaction() -> list[str]:
@@ -64,6 +65,11 @@ def test_files_of_a_decided_day_are_merged_by_table() -> None:
     assert groups == [tuple(events), tuple(facts)]
 
 
+def test_files_inherited_from_another_partition_are_merged_separately() -> None:
+    own, inherited = files(*[KIB] * FEWEST), files(*[KIB] * FEWEST, partition=7)
+    assert groups_to_merge([*own, *inherited], MONTH) == [tuple(own), tuple(inherited)]
+
+
 def test_a_day_is_merged_only_once_all_of_it_is_decided() -> None:
     small = files(*[KIB] * FEWEST)
     assert groups_to_merge(small, 3 * DAY - 1) == []
@@ -85,7 +91,7 @@ def test_a_merged_file_has_about_the_target_size() -> None:
 
 def test_a_large_file_is_not_rewritten_for_a_few_late_rows() -> None:
     late = files(*[KIB] * FEWEST)
-    large = FileRef(table="facts", name=f"{DIRECTORY}/large", rows=1, size=TARGET // 4, crc32=0, columns=99)
+    large = table_file(1_000, TARGET // 4)
     (group,) = groups_to_merge([large, *late], MONTH)
     assert group == tuple(late)
 
@@ -97,7 +103,7 @@ def rounds(left: list[FileRef], names: Iterator[int]) -> tuple[list[FileRef], in
         merged = groups[0]
         size = sum(file.size for file in merged)
         moved += size
-        new = FileRef(table="facts", name=f"{DIRECTORY}/{next(names)}", rows=1, size=size, crc32=0, columns=99)
+        new = table_file(next(names), size)
         left = [*(file for file in left if file not in merged), new]
     return left, moved
 

@@ -600,7 +600,10 @@ def test_late_and_no_exposure_leave_a_dead_letter_with_the_record_as_it_came() -
     kept = {row.pop("value"): row for row in letters.to_pylist()}
     assert kept[b"late"] | {"record_time": 0} == {
         "reason": "late",
+        "kind": "outcome",
         "topic": "outcomes",
+        "generation": 1,
+        "partition": 3,
         "offset": 1,
         "record_time": 0,
         "flag_key": "f",

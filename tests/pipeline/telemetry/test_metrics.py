@@ -42,7 +42,7 @@ def _order(name: str, labels: dict[str, str]) -> list[str]:
 
 
 def test_a_scrape_has_the_defined_metrics_and_no_others() -> None:
-    registry = metrics(worker(partition()))
+    registry = metrics(worker(partition(), rule_lags={("f", "window"): SECOND}))
     registry.dead_letter(REFUSED)
     registry.signal(SIGNAL)
     lab = Lab()
