@@ -25,7 +25,7 @@ from benchmarks.open_events import START, TOPICS, open_events
 from benchmarks.open_units import OPEN_FOR, SPREAD, freeze, open_writer
 from benchmarks.stream import EXAMPLE, SHAPES, Stream
 from benchmarks.testbed import start_testbed
-from pipeline.scheduler import BESIDE
+from pipeline.scheduler import PARALLEL_CHECKPOINTS
 from sinks.committing.commit import recover
 from sinks.storage import bucket, open_storage
 from tests.pipeline.lab import new_partition
@@ -71,7 +71,7 @@ def partitions(units: int) -> None:
         before, some = dict(offsets), np.arange(units, units + 1_000)
         events = open_events(some, np.full(len(some), START + SPREAD), offsets)
         unsaved = freeze(events, before, offsets, START + SPREAD)
-        with ThreadPoolExecutor(BESIDE) as pool:
+        with ThreadPoolExecutor(PARALLEL_CHECKPOINTS) as pool:
             bases, checkpoints_s = _timed(lambda: [*pool.map(lambda base: writer.checkpoint(base, unsaved), found)])
         watermark = START + OPEN_FOR + SPREAD // 10
         _, close_s = _timed(lambda: writer.checkpoint(bases[0], freeze(None, offsets, offsets, watermark), "due"))

@@ -33,13 +33,13 @@ log = logging.getLogger(__name__)
 RETRY_S: Final = 5.0
 """Between attempts to write to a storage that failed."""
 
-BESIDE: Final = 8
-"""Checkpoints at a time in a bucket."""
+PARALLEL_CHECKPOINTS: Final = 8
+"""How many checkpoints run at a time if the lake is in a bucket."""
 
-_CHORE_INTERVAL: Final = HOUR  # between looks for days that are too old, if no files are merged
+_CHORE_INTERVAL: Final = HOUR  # between retention runs, if compaction is off
 
 Chore = Callable[[Manifest], Manifest | None]
-"""Takes the newest manifest of a partition, and returns the next one if there was something to do."""
+"""Retention or compaction: takes a partition's newest manifest, and returns the next one if it changed anything."""
 
 
 @dataclass(slots=True)
@@ -63,8 +63,10 @@ class Scheduler:
     """Held during a checkpoint; see `pipeline.worker`."""
     metrics: Metrics
     clock: Clock
-    _thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "checkpoint"))
-    _waiting: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, BESIDE, "checkpoint"))
+    _cpu_thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "checkpoint"))
+    _io_threads: ThreadPoolExecutor = field(
+        default_factory=partial(ThreadPoolExecutor, PARALLEL_CHECKPOINTS, "checkpoint")
+    )
     _tasks: set[asyncio.Task[None]] = field(default_factory=set)
     _stopping: bool = False
     _busy_with_chores: bool = False
@@ -92,17 +94,19 @@ class Scheduler:
         """
         self._stopping = True
         await asyncio.gather(*self._tasks)
-        last = [self._run(owned, self._finish_partition(owned, closes)) for owned in self.partitions.owned.values()]
-        for fault in await asyncio.gather(*last, return_exceptions=True):
-            if fault is not None:
-                raise fault
+
+        partitions = self.partitions.owned.values()
+        last_work = [self._run(owned, self._finish_partition(owned, closes)) for owned in partitions]
+        for error in await asyncio.gather(*last_work, return_exceptions=True):
+            if error is not None:
+                raise error
 
     async def abandon(self) -> None:
         """Wait for running work, ignore its errors, and start nothing more."""
         self._stopping = True
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._thread.shutdown()
-        self._waiting.shutdown()
+        self._cpu_thread.shutdown()
+        self._io_threads.shutdown()
 
     def _next_work(self, owned: OwnedPartition) -> Coroutine[Any, Any, None] | None:
         """Return the most important work that is due for a partition."""
@@ -149,7 +153,8 @@ class Scheduler:
             if not self._stopping:
                 await self.partitions.restart(owned)
         finally:
-            owned.running = owned.unsaved = None
+            owned.running = None
+            owned.unsaved = None
 
     async def _finish_partition(self, owned: OwnedPartition, closes: Closes) -> None:
         if closes == "nothing":
@@ -178,30 +183,19 @@ class Scheduler:
         owned.base = await self._write_checkpoint(owned, unsaved, closes)
         took = self.clock.mono() - began
 
-        closed = ""
-        if closes == "everything":
-            closed = ", closed all windows"
-        elif closes == "due" and unsaved.watermark is not None:
-            closed = f", closed through {format_time(unsaved.watermark)}"
+        if closes == "due" and unsaved.watermark is not None:
             owned.closed_at = began + took
             owned.close_took = took
 
         self.metrics.committed(previous, owned.base, unsaved, took / 1_000_000)
-        _log_commit(owned.base, f"{unsaved.rows} events read{closed}", took)
+        _log_commit(owned.base, _describe_checkpoint(unsaved, closes), took)
         await self.partitions.report(owned, unsaved.next_offsets)
 
     async def _write_checkpoint(self, owned: OwnedPartition, unsaved: Unsaved, closes: Closes) -> Manifest:
         """Write the checkpoint, in as many attempts as the storage needs."""
-        checkpoint = partial(self.checkpointer.checkpoint, owned.base, unsaved, closes)
-        in_parallel = closes == "nothing" and is_bucket(self.settings.lake)
-        loop = asyncio.get_running_loop()
         while True:
             try:
-                if in_parallel:
-                    manifest = await loop.run_in_executor(self._waiting, checkpoint)
-                else:
-                    async with self.cpu_lock:
-                        manifest = await loop.run_in_executor(self._thread, checkpoint)
+                manifest = await self._attempt_checkpoint(owned.base, unsaved, closes)
             except StorageUnavailable as error:
                 if self._stopping:
                     raise
@@ -213,6 +207,14 @@ class Scheduler:
             else:
                 owned.trouble = ""
                 return manifest
+
+    async def _attempt_checkpoint(self, base: Manifest, unsaved: Unsaved, closes: Closes) -> Manifest:
+        checkpoint = partial(self.checkpointer.checkpoint, base, unsaved, closes)
+        loop = asyncio.get_running_loop()
+        if closes == "nothing" and is_bucket(self.settings.lake):
+            return await loop.run_in_executor(self._io_threads, checkpoint)
+        async with self.cpu_lock:
+            return await loop.run_in_executor(self._cpu_thread, checkpoint)
 
     async def _do_chores(self, owned: OwnedPartition) -> None:
         """Delete old days or merge small files: one partition at a time, and in at most a tenth of the time."""
@@ -238,7 +240,7 @@ class Scheduler:
         if chore is None:
             return False
         began = self.clock.mono()
-        manifest = await asyncio.get_running_loop().run_in_executor(self._thread, chore, owned.base)
+        manifest = await asyncio.get_running_loop().run_in_executor(self._cpu_thread, chore, owned.base)
         if manifest is None:
             return False
 
@@ -250,6 +252,15 @@ class Scheduler:
             summary = f"rows that were too old are deleted, with {len(manifest.replaced)} files"
         _log_commit(manifest, summary, self.clock.mono() - began)
         return True
+
+
+def _describe_checkpoint(unsaved: Unsaved, closes: Closes) -> str:
+    read = f"{unsaved.rows} events read"
+    if closes == "everything":
+        return f"{read}, closed all windows"
+    if closes == "due" and unsaved.watermark is not None:
+        return f"{read}, closed through {format_time(unsaved.watermark)}"
+    return read
 
 
 def _log_commit(manifest: Manifest, summary: str, took: int) -> None:

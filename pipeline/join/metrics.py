@@ -1,0 +1,220 @@
+"""Computes the metrics of facts from their outcomes, for all windows of a close at once.
+
+A *cell* is one metric of one window. Each outcome gives a *reading* to every cell that reads one of its fields, and an
+aggregate reduces the readings of a cell to its value. All cells are numbered together, so each aggregate takes a few
+NumPy calls, however many windows and flags there are.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import zip_longest
+from typing import Final, NamedTuple, assert_never
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.aggregates import Aggregate
+from contracts.flags import Contract, Metric
+from sinks.formats.arrays import Coded, Integers, entries, offsets, times
+
+OF_OUTCOMES: Final = ["event", "event_time", "values"]
+"""The columns that metrics need of outcomes."""
+
+Numbers = npt.NDArray[np.float64]
+
+
+@dataclass(frozen=True, slots=True)
+class _Fields:
+    """The numeric fields of some outcomes, one entry for each."""
+
+    outcome: Integers
+    name: Coded
+    value: Numbers
+
+
+@dataclass(frozen=True, slots=True)
+class _Readings:
+    """Values of outcomes, each with the cell that it counts in."""
+
+    cell: Integers
+    value: Numbers
+
+
+class _Reader(NamedTuple):
+    """A metric that reads a field."""
+
+    position: int
+    """Among the metrics of its contract."""
+    window_us: int
+
+
+_NO_READER: Final = _Reader(position=0, window_us=-(2**62))  # no outcome is within its window
+
+
+class FactMetrics:
+    """The metrics of some windows. Add their outcomes in any order and in any number of pieces, then read `maps`."""
+
+    def __init__(self, contract: Coded, start: Integers) -> None:
+        """Take the contract of each window, and its start in µs."""
+        self._contract = contract
+        self._start = start
+        self._cells = _Cells(contract)
+        self._readings = [_Readings(np.empty(0, np.int64), np.empty(0))]
+        self._ranks = [np.empty(0, np.int64)]  # of the outcome behind each reading
+
+    def add(self, outcomes: pa.Table, window: Integers, rank: Integers) -> None:
+        """Add outcomes, given the window of each and its rank among all events by event time."""
+        fields = _fields_of(outcomes)
+        if any(metric.field is None for metric in self._cells.metrics):
+            fields = _with_counter(fields, len(outcomes))
+
+        event = self._contract.at(window).paired(Coded.of(outcomes["event"]))
+        source = event.at(fields.outcome).paired(fields.name)  # contract, event and field decide who reads a value
+        readers_by_source = [self._cells.readers(*combination) for combination in source.values]
+        since_start = (times(outcomes["event_time"]) - self._start[window])[fields.outcome]
+
+        # Each pass serves one reader of every source, so one pass is enough unless two metrics read the same field.
+        for readers in zip_longest(*readers_by_source, fillvalue=_NO_READER):
+            positions = np.array([reader.position for reader in readers], np.int64)
+            lengths = np.array([reader.window_us for reader in readers], np.int64)
+
+            # A fact's window is that of its longest metric, so shorter ones skip the later outcomes.
+            counted = np.flatnonzero(since_start < lengths[source.codes])
+            outcome = fields.outcome[counted]
+            cell = self._cells.number(window[outcome], positions[source.codes[counted]])
+            self._readings.append(_Readings(cell, fields.value[counted]))
+            self._ranks.append(rank[outcome])
+
+    @cached_property
+    def maps(self) -> pa.MapArray:
+        """The metrics of each window by name. A metric without readings is absent."""
+        readings = self._take_readings()
+
+        # Units without outcomes leave many cells empty, so only the others get a slot in the result.
+        has_readings = np.zeros(self._cells.count, np.bool_)
+        has_readings[readings.cell] = True
+        filled_cells = np.flatnonzero(has_readings)
+        slot_of_cell = np.empty(self._cells.count, np.int64)
+        slot_of_cell[filled_cells] = np.arange(len(filled_cells))
+
+        window = self._cells.window_of(filled_cells)
+        metric = self._cells.metric_of(filled_cells, window)
+        values = _reduce(metric, slot_of_cell[readings.cell], readings.value)
+
+        names = metric.texts(lambda metric: metric.name)
+        return pa.MapArray.from_arrays(offsets(window, len(self._start)), names, pa.array(values))
+
+    def _take_readings(self) -> _Readings:
+        """Return all readings by event time, and free their pieces.
+
+        `first` and `last` need this order, and sums in another order would differ in their last digits between runs.
+        """
+        cell = np.concatenate([piece.cell for piece in self._readings])
+        value = np.concatenate([piece.value for piece in self._readings])
+        rank = np.concatenate(self._ranks)
+        self._readings.clear()
+        self._ranks.clear()
+
+        order = np.argsort(rank, kind="stable")
+        return _Readings(cell[order], value[order])
+
+
+class _Cells:
+    """Numbers the cells: window after window, and within a window by the name of the metric.
+
+    Sorting by name makes equal facts equal bytes, whatever the order in the flag file.
+    """
+
+    def __init__(self, contract: Coded) -> None:
+        """Take the contract of each window."""
+        self.metrics: list[Metric] = []
+        """Those of all contracts, one contract after another."""
+        self._contract = contract
+        self._metrics_of: dict[Contract, list[Metric]] = {}
+        self._first_metric: dict[Contract, int] = {}
+        for version in contract.values:
+            self._metrics_of[version] = sorted(version.fact_metrics, key=lambda metric: metric.name)
+            self._first_metric[version] = len(self.metrics)
+            self.metrics += self._metrics_of[version]
+
+        cells_per_window = contract.numbers(lambda version: len(version.fact_metrics))
+        self._first_cell: Integers = np.append(0, np.cumsum(cells_per_window))
+        self.count = int(self._first_cell[-1])
+
+    def readers(self, contract: Contract, event: str, field: str | None) -> Sequence[_Reader]:
+        """Return the metrics of a contract that read a field of an event."""
+        return [
+            _Reader(position, metric.window_us)
+            for position, metric in enumerate(self._metrics_of[contract])
+            if metric.event == event and metric.field == field
+        ]
+
+    def number(self, window: Integers, position: Integers) -> Integers:
+        """Return the cells of these windows and metric positions."""
+        return self._first_cell[window] + position
+
+    def window_of(self, cell: Integers) -> Integers:
+        return np.searchsorted(self._first_cell, cell, "right") - 1
+
+    def metric_of(self, cell: Integers, window: Integers) -> Coded:
+        first_metric = self._contract.at(window).numbers(self._first_metric.__getitem__)
+        position = cell - self._first_cell[window]
+        return Coded(first_metric + position, self.metrics)
+
+
+def _fields_of(outcomes: pa.Table) -> _Fields:
+    names, values, outcome = entries(outcomes["values"])
+    return _Fields(outcome, Coded.of(names), values.to_numpy())
+
+
+def _with_counter(fields: _Fields, outcomes: int) -> _Fields:
+    """Give each outcome one more field, with the name None and the value 1, for the metrics that count events."""
+    code = len(fields.name.values)
+    return _Fields(
+        outcome=np.append(fields.outcome, np.arange(outcomes)),
+        name=Coded(np.append(fields.name.codes, np.full(outcomes, code)), [*fields.name.values, None]),
+        value=np.append(fields.value, np.ones(outcomes)),
+    )
+
+
+def _reduce(metric: Coded, slot: Integers, value: Numbers) -> Numbers:
+    """Return the value of each slot, given its metric, and the slot and value of each reading."""
+    result = np.zeros(len(metric.codes))
+    for aggregate in {declared.aggregate for declared in metric.values}:
+        has_aggregate = metric.where(lambda metric, wanted=aggregate: metric.aggregate == wanted)
+        chosen = np.flatnonzero(has_aggregate[slot])
+        if len(chosen):
+            _aggregate(aggregate, slot[chosen], value[chosen], result)
+
+    is_proportion = metric.where(lambda metric: metric.kind == "proportion")
+    return np.where(is_proportion, np.clip(result, 0, 1), result)  # a thumbs-down of -1 counts as 0
+
+
+def _aggregate(aggregate: Aggregate, slot: Integers, value: Numbers, result: Numbers) -> None:
+    """Write the aggregate of each slot's values, which are sorted by event time, to `result`."""
+    if aggregate in {"any", "all"}:
+        value = (value > 0).astype(float)
+
+    match aggregate:
+        case "first":
+            result[slot[::-1]] = value[::-1]  # of several assignments to a slot, NumPy keeps the last
+        case "last":
+            result[slot] = value
+        case "count":
+            result[slot] = np.bincount(slot)[slot]
+        case "sum":
+            result[slot] = np.bincount(slot, value)[slot]
+        case "mean":
+            result[slot] = np.bincount(slot, value)[slot] / np.bincount(slot)[slot]
+        case "happened":
+            result[slot] = 1
+        case "max" | "any":
+            result[slot] = -np.inf
+            np.maximum.at(result, slot, value)
+        case "min" | "all":
+            result[slot] = np.inf
+            np.minimum.at(result, slot, value)
+        case _:
+            assert_never(aggregate)
