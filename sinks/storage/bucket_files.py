@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 from fsspec import AbstractFileSystem
@@ -15,6 +15,12 @@ from sinks.storage.protocol import Storage, StoredFile
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
+
+_SMALL_BYTES: Final = 256 << 10
+"""Files up to this size are fetched whole and once. DuckDB asks for several ranges of a file in each query."""
+
+_MOST_KEPT_BYTES: Final = 64 << 20
+"""Memory for small files; further ones are read by range."""
 
 
 class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
@@ -31,6 +37,8 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         self.protocol = url.partition(":")[0]
         self._url = url.rstrip("/")
         self.store = client_of(self._url)
+        self._small_files: dict[str, bytes] = {}
+        self._kept_bytes = 0
         self._listed: dict[str, ObjectMeta] = {}
         for file in known:
             self._listed[f"{self._url}/{file.name}"] = {
@@ -66,11 +74,25 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
             raise PermissionError(f"{path}: a query does not write to the lake's bucket; name a local file")
         return _File(self, path, cache_type="none", size=self._about(path)["size"])
 
+    def read_range(self, path: str, start: int, end: int) -> bytes:
+        """Return a part of a file."""
+        size = self._about(path)["size"]
+        if path not in self._small_files:
+            if size > _SMALL_BYTES or self._kept_bytes >= _MOST_KEPT_BYTES:
+                return self._fetch(path, start, min(end, size))
+            self._small_files[path] = self._fetch(path, 0, size)
+            self._kept_bytes += size
+        return self._small_files[path][start:end]
+
     def name(self, path: str) -> str:
         """Return the name in the lake; other places of the bucket cannot be read."""
         if not path.startswith(f"{self._url}/"):
             raise PermissionError(f"{path} is not in the lake {self._url}; copy it to a local file to query it")
         return path.removeprefix(f"{self._url}/")
+
+    def _fetch(self, path: str, start: int, end: int) -> bytes:
+        with faults("read", path):
+            return bytes(self.store.get_range(self.name(path), start=start, end=end))
 
     def _about(self, path: str) -> "ObjectMeta":
         if path not in self._listed:
@@ -98,8 +120,8 @@ class FetchedFiles(AbstractFileSystem):  # type: ignore[misc]
 
 
 class _File(AbstractBufferedFile):  # type: ignore[misc]
-    """A file that is read a range at a time, without a cache: DuckDB collects what it needs into few ranges."""
+    """A file that is read a range at a time, without reading ahead: DuckDB collects what it needs into few ranges."""
 
     def _fetch_range(self, start: int, end: int) -> bytes:
-        with faults("read", self.path):
-            return bytes(self.fs.store.get_range(self.fs.name(self.path), start=start, end=min(end, self.size)))
+        files: BucketFiles = self.fs
+        return files.read_range(self.path, start, end)

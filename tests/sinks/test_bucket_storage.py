@@ -214,3 +214,23 @@ def test_the_cache_of_a_killed_process_is_deleted(tmp_path: Path, monkeypatch: p
     with cache.adding("a") as file:
         file.write(b"x")
     assert {path.name for path in tmp_path.iterdir()} & {*names} == {names[2]}
+
+
+def test_a_small_table_file_is_fetched_once_for_all_queries(store: FaultyStore, bucket_lake: str) -> None:
+    copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
+    with closing(connect(bucket_lake)) as connection:
+        store.requests.clear()
+        for column in ("unit_id", "metrics", "variation"):
+            assert connection.table("facts").select(column).fetchall()
+        requests = store.requests.total()
+    assert 0 < requests <= len(open_storage(bucket_lake).list("tables/facts"))
+
+
+def test_a_large_file_is_read_by_range(store: FaultyStore, bucket_lake: str) -> None:
+    content = os.urandom(1 << 20)
+    open_storage(bucket_lake).replace("large", content)
+    files = BucketFiles(bucket_lake)
+    assert files.read_range(f"{bucket_lake}/large", 5, 10) == content[5:10]
+    store.requests.clear()
+    assert files.read_range(f"{bucket_lake}/large", len(content) - 3, 2 << 20) == content[-3:]
+    assert store.requests == {"GET": 1}
