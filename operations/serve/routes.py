@@ -31,6 +31,7 @@ _FIRST_OVERVIEW_S: Final = 10.0
 _CHART_S: Final = 3.0
 """How long a signal's page waits for its chart. What to do is more urgent, and needs no query."""
 
+_OUTDATED_S: Final = 2 * FRESH_S
 _PENDING_RELOAD: Final = "5"  # seconds
 _SIGNAL_ID: Final = re.compile(r"[0-9a-f]{8,16}")
 
@@ -179,7 +180,11 @@ def _html(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
 
 
 def _aged(page: str, entry: Cached[Any]) -> web.Response:
-    return _html(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
+    """Return a cached page with its age. One that nobody has viewed for a while reloads until its refresh has ended."""
+    response = _html(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
+    if entry.staleness > _OUTDATED_S:
+        response.headers["Refresh"] = _PENDING_RELOAD
+    return response
 
 
 def _json(body: bytes, entry: Cached[Any]) -> web.Response:

@@ -20,7 +20,7 @@ CATALOG_S: Final = 10.0
 """Between two looks for new flags and signals."""
 
 _WATCHED_S: Final = 600.0
-"""For this long after a request, all readouts are kept fresh."""
+"""For this long after the start or a request, all readouts are kept fresh."""
 
 _UNWATCHED_S: Final = 3_600.0
 """Between two refreshes of a readout otherwise."""
@@ -43,7 +43,7 @@ class Site:
             name: ThreadPoolExecutor(1, name) for name in ("catalog", "background", "viewed", "details", "lookups")
         }
         self._lookups = asyncio.Semaphore(_MOST_LOOKUPS)
-        self._viewed_at = -math.inf
+        self._viewed_at = time.monotonic()  # a server that starts with its workers has nothing to show at first
         self._is_warm = asyncio.Event()
 
     @asynccontextmanager

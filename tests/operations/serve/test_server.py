@@ -5,6 +5,7 @@ import json
 import logging
 from pathlib import Path
 from threading import Event
+from urllib.request import urlopen
 
 import pytest
 
@@ -126,6 +127,23 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
         assert "computation 1." in get(address + "answers").text
         readouts.may_finish.set()
         until(lambda: "computation 1." not in get(address + "answers").text, 30, "the new page")
+
+
+def test_only_an_outdated_page_reloads_itself(lake: Path, monkeypatch) -> None:
+    def reload_header(page: str) -> str | None:
+        with urlopen(page, timeout=30) as response:  # noqa: S310 - our own server
+            return response.headers["Refresh"]
+
+    with served(lake) as address:
+        assert reload_header(address + "answers") is None
+        monkeypatch.setattr("operations.serve.routes._OUTDATED_S", 0)
+        assert reload_header(address + "answers") == "5"
+
+
+def test_readouts_stay_fresh_after_the_start_without_a_viewer(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
+    with served(lake):
+        until(lambda: len(readouts.calls) > 1, 30, "a refresh")
 
 
 def test_a_page_outlasts_an_outage_but_not_damage(lake: Path, readouts: Readouts, monkeypatch) -> None:
