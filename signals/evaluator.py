@@ -101,8 +101,10 @@ class Evaluator:
         if through is None:
             return
         if self._is_backfill:
-            newest = max((each.watermark or 0 for each in manifests.values()), default=0) + self._out_of_orderness
-            through = min(through, newest)
+            watermarks = [manifest.watermark for manifest in manifests.values() if manifest.watermark is not None]
+            if not watermarks:
+                return
+            through = min(through, max(watermarks) + self._out_of_orderness)
         until = (through - _SLACK) // STEP * STEP
         yield from self._abandoned(detectors, until)
         judged = self._signals.judged()

@@ -132,3 +132,17 @@ def test_events_that_a_close_moves_to_another_segment_count_once() -> None:
         lake.merge(0, now)
     assert counts[0] < counts[1] == len(recent.read(lake.manifests(), DETECTORS, START)[FALLBACKS])
     assert counts[1] == len(RecentEvents(lake.storage).read(lake.manifests(), DETECTORS, START)[FALLBACKS])
+
+
+def test_a_backfill_without_events_has_evaluated_nothing() -> None:
+    lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)
+    evaluator = Evaluator(
+        lake.storage,
+        SignalStore(lake.storage),
+        topics=lambda: lake.topics(START - MINUTE),
+        clock=lambda: START,
+        out_of_orderness=MINUTE,
+        is_backfill=True,
+    )
+    assert [*evaluator.evaluate([CONTRACT])] == []
+    assert (evaluator.read_through, evaluator.evaluated) == (None, {})
