@@ -24,6 +24,7 @@ SHORTEST: Final = 5
 _WORD: Final = re.compile(r"[0-9A-Za-z\x80-\U0010ffff]+")
 _WORDS_ONLY: Final = bytes(byte if _WORD.match(chr(byte)) else ord(" ") for byte in range(256))
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*')
+_NUMBER: Final = re.compile(r"[+-]?0*(?P<digits>[1-9][0-9]*(\.[0-9]+)?)")  # chat, phone and thread IDs too
 _BETWEEN_WORDS: Final = r"(?<![^\W_])(?<!\d\.){}(?![^\W_])"
 _STANDING_ALONE: Final = r"(?<![\w.@+-]){}(?![\w@+-]|\.\w)"  # ann@example.com is not in jo.ann@example.com
 _MOST_WORDS: Final = 8  # of an ID that is looked for inside of a longer text by its hash
@@ -50,7 +51,7 @@ class Mentions:
         self._pseudonym = pseudonym
         self._metric_fields = {*metric_fields, "value"}
         long_ids = [identifier for identifier in ids if len(identifier) >= SHORTEST]
-        self._numbers = {float(each): each for each in long_ids if re.fullmatch(r"[1-9][0-9]*", each)}
+        self._numbers = {float(each): each for each in long_ids if _is_long_number(each)}
 
         # Each spelling is looked up by its rarest word, so the time does not grow with the number of IDs.
         spellings = {spelling: each for each in long_ids for spelling in (each, quote(each, safe=""))}
@@ -197,6 +198,12 @@ def possible_ids(text: str) -> set[str]:
         for index, first in enumerate(words):
             parts.update(value[first.start() : last.end()] for last in words[index : index + _MOST_WORDS])
     return {part for part in parts if len(part) >= SHORTEST}
+
+
+def _is_long_number(identifier: str) -> bool:
+    """Return whether workers may have stored an ID as a number that is too long to be a coincidence."""
+    match = _NUMBER.fullmatch(identifier)
+    return match is not None and len(match["digits"]) >= SHORTEST
 
 
 def _texts(cell: object) -> Iterator[str]:

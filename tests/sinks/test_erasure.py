@@ -8,6 +8,8 @@ from urllib.parse import quote
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from hypothesis import Phase, example, given, settings
+from hypothesis import strategies as st
 
 from operations.dead_letters.replay import ReplayLedger
 from sinks.maintenance.erasure import Erased, Erasure
@@ -54,14 +56,23 @@ def publish_in_every_role(world: World, identifier: str, hour: int, rng: random.
     world.publish(json.dumps({"unit_id": spelled}).encode(), outcome("invalid", hour, flagKey=identifier), key=b"k")
 
 
-@pytest.mark.parametrize(
-    ("identifier", "keep_facts"), [("cust_0042", False), ("48151623", True), ("zoë+1@example.com", False)]
+IDS = st.one_of(
+    st.uuids(version=4).map(str),
+    st.integers(10**7, 10**18).map(str),
+    st.from_regex(r"[a-z]{2}[#|/'\"\\ %@ë用][a-z]{2}[0-9]{3}", fullmatch=True),
 )
+
+
+@settings(max_examples=2, phases=[Phase.explicit, Phase.generate])  # each takes seconds
+@given(identifier=IDS, keep_facts=st.booleans())
+@example(identifier="48151623", keep_facts=True)
+@example(identifier="zoë+1@example.com", keep_facts=False)
+@example(identifier="-1712345678.1234", keep_facts=False)
 def test_an_id_is_in_no_file_afterwards_and_other_units_stay(
-    tmp_path: Path, identifier: str, *, keep_facts: bool
+    tmp_path_factory: pytest.TempPathFactory, identifier: str, *, keep_facts: bool
 ) -> None:
     rng = random.Random(identifier)  # noqa: S311
-    world = World(tmp_path)
+    world = World(tmp_path_factory.mktemp("erasure"))
     for hour in (0, 100, 1, 101):  # closed, open, late, and after a change of the topics
         if hour == 101:
             world.cluster.grow(3)
