@@ -54,7 +54,7 @@ def refusal(error: Exception) -> EvidenceError:
     """Return why Kafka does not let this worker read, and what to do."""
     match error:
         case GroupAuthorizationFailedError() | TopicAuthorizationFailedError():
-            fix = "give the user the rights that docs/security.md lists, and start again"
+            fix = "give the user the permissions that docs/security.md lists, and start again"
             return KafkaUnavailable(f"Kafka refuses access to {error.args[0]}; {fix}")
         case InvalidSessionTimeoutError():
             return SettingsError(

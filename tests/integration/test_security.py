@@ -1,6 +1,7 @@
 """Encryption, authentication and rights: all clients use the same settings and need only the documented rights."""
 
 import re
+import ssl
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -19,9 +20,13 @@ from confluent_kafka.admin import (
 
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
+from contracts.errors import TlsFailure
+from pipeline.read.connection import tls_failure
+from pipeline.read.topics import await_brokers
+from pipeline.settings import Settings
 from tests import unsecured_token
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
-from tests.certificates import KEY_PASSWORD
+from tests.certificates import KEY_PASSWORD, make_certificates
 from tests.integration.deployment import Deployment, exposure, pair
 
 
@@ -73,6 +78,23 @@ def test_a_wrong_password_ends_the_worker_in_one_line(apache: ApacheKafka, deplo
     assert ended.stderr.startswith("evidence: ")
     assert "correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*" in ended.stderr
     assert "Traceback" not in ended.stderr
+
+
+def test_a_private_authority_is_accepted_with_the_defaults_of_python_3_13(
+    apache: ApacheKafka, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    context = ssl.create_default_context(cafile=apache.certificates.ca)
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    monkeypatch.setattr(ssl, "create_default_context", lambda **_: context)
+    assert tls_failure(Settings(bootstrap_servers=apache.secure, **_secure(apache, "PLAIN"))) is None
+
+
+def test_both_clients_reject_another_authority_as_a_tls_failure(apache: ApacheKafka, tmp_path: Path) -> None:
+    fields = _secure(apache, "PLAIN") | {"kafka_ssl_ca": make_certificates(tmp_path).ca}
+    settings = Settings(bootstrap_servers=apache.secure, **fields)
+    assert "the TLS handshake with" in str(tls_failure(settings))
+    with pytest.raises(TlsFailure, match="certificate verify failed"):
+        await_brokers(settings.librdkafka())
 
 
 def _by_token(broker: ApacheKafka) -> dict[str, Any]:
@@ -179,7 +201,7 @@ def test_a_revoked_right_ends_the_worker_in_one_line(
         code, log = worker.wait(), worker.output()
     assert code == 3
     assert "Traceback" not in log
-    assert log.splitlines()[-1].startswith(f"evidence: Kafka refuses access to {name}; give the user the rights that ")
+    assert log.splitlines()[-1].startswith(f"evidence: Kafka refuses access to {name}; give the user the permissions ")
 
 
 def test_a_refused_session_timeout_ends_the_worker_in_one_line(
