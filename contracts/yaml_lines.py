@@ -52,7 +52,8 @@ def read_yaml(text: str, file: str) -> YamlFile:
     try:
         content = reader.load(text)
     except MaxDepthExceededError as error:
-        raise ContractError(file, error.problem_mark.line + 1, "file", "is nested too deeply") from None
+        problem = f"is nested too deeply; use at most {FLAG_FILE_DEPTH} levels"
+        raise ContractError(file, error.problem_mark.line + 1, "file", problem) from None
     except MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         lines = text.splitlines()

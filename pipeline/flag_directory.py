@@ -142,7 +142,8 @@ def _text(file: Path) -> str | ContractError:
     except OSError as error:
         return ContractError(str(file), 0, "file", f"cannot be read ({_why(error)}); fix it, or remove it")
     if len(data) > FLAG_FILE_BYTES:
-        return ContractError(str(file), 0, "file", f"has more than {FLAG_FILE_BYTES // 1024} KiB; name a flag file")
+        problem = f"has more than {FLAG_FILE_BYTES // 1024} KiB; shorten it, or remove it if it is not a flag file"
+        return ContractError(str(file), 0, "file", problem)
     try:
         return data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8")
     except UnicodeDecodeError as error:

@@ -18,6 +18,7 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import AzureStore, from_url
 
 from contracts.errors import SettingsError, StorageUnavailable
+from sinks.extras import remedy
 from sinks.storage.file_cache import FileCache
 from sinks.storage.protocol import Sink, StoredFile, check_content, checked, one_line, parallel
 
@@ -178,16 +179,16 @@ def faults(verb: str, url: str) -> Iterator[None]:
         yield
     except FileNotFoundError as error:
         if verb == "write":
-            why, remedy = one_line(error), "create the bucket, or correct the access key"
-            raise StorageUnavailable(f"cannot write {url}: {why}; {remedy}") from None
+            why, fix = one_line(error), "create the bucket, or correct the access key"
+            raise StorageUnavailable(f"cannot write {url}: {why}; {fix}") from None
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), url) from None
     except BaseError as error:
-        why, remedy = one_line(error), "check the address, the credentials and their rights"
+        why, fix = one_line(error), "check the address, the credentials and their permissions"
         if any(host in why for host in _ROLES):
-            why, remedy = "there are no credentials", "set those of the store, or give this machine a role"
+            why, fix = "there are no credentials", "set those of the store, or give this machine a role"
         if verb == "write" and re.search("Not ?Implemented", why):
-            why, remedy = "this store refuses conditional writes (If-None-Match)", _FIT
-        raise StorageUnavailable(f"cannot {verb} {url}: {why}; {remedy}") from error
+            why, fix = "this store refuses conditional writes (If-None-Match)", _FIT
+        raise StorageUnavailable(f"cannot {verb} {url}: {why}; {fix}") from error
 
 
 def client_of(url: str) -> "ObjectStore":
@@ -206,10 +207,10 @@ def client_of(url: str) -> "ObjectStore":
     try:
         return from_url(url, **options)
     except (BaseError, ValueError) as error:
-        why, remedy = one_line(error), "write a directory, or s3://bucket/prefix, gs://… or az://…"
+        why, fix = one_line(error), "write a directory, or s3://bucket/prefix, gs://… or az://…"
         if "Account must be specified" in why:
-            remedy = "set AZURE_STORAGE_ACCOUNT_NAME"
-        raise SettingsError(f"EVIDENCE_LAKE={url}: {why}; {remedy}") from None
+            fix = "set AZURE_STORAGE_ACCOUNT_NAME"
+        raise SettingsError(f"EVIDENCE_LAKE={url}: {why}; {fix}") from None
 
 
 def _profile(name: str) -> "S3CredentialProvider":
@@ -218,7 +219,7 @@ def _profile(name: str) -> "S3CredentialProvider":
         from botocore.exceptions import BotoCoreError  # noqa: PLC0415 - only profiles need it
         from obstore.auth.boto3 import Boto3CredentialProvider  # noqa: PLC0415
     except ModuleNotFoundError:
-        raise SettingsError(f"AWS_PROFILE={name} needs boto3 to be read; run: pip install boto3") from None
+        raise SettingsError(f"AWS_PROFILE={name}: support for profiles is not installed; {remedy('aws')}") from None
     try:
         return Boto3CredentialProvider()
     except (BotoCoreError, ValueError) as error:

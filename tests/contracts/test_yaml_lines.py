@@ -48,7 +48,7 @@ def test_every_field_has_its_line() -> None:
         ("\na: [", "2: file: is not valid YAML: expected the node content, but found '<stream end>'"),
         ("a\n\x00", "2: file: is not valid YAML: special characters are not allowed"),
         ('a: "\\U99999999"', "1: file: is not valid YAML: OverflowError"),
-        ("[" * 5000, "1: file: is nested too deeply"),
+        ("[" * 5000, "1: file: is nested too deeply; use at most 32 levels"),
     ],
 )
 def test_ambiguous_yaml_is_refused_in_one_line(text: str, error: str) -> None:
