@@ -1,0 +1,108 @@
+"""The error rates of the readout: which releases count for each, what is wrong in them, and the target."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from benchmarks.releases.answers import HARMED_SEGMENT
+from benchmarks.releases.owner import STOPS
+from benchmarks.releases.release import History
+from benchmarks.releases.scenario import Scenario
+
+Grades = Mapping[str, bool]
+"""By title of the figures that a release counts for: whether the release was wrong."""
+
+
+@dataclass(frozen=True, slots=True)
+class Figure:
+    """A share of releases."""
+
+    title: str
+    applies: Callable[[Scenario], bool]
+    happened: Callable[[History], bool]
+    at_most: float | None = None
+    at_least: float | None = None
+
+    @property
+    def target(self) -> str:
+        if self.at_least is not None:
+            return f"at least {self.at_least * 100:g}%"
+        return "none" if self.at_most is None else f"at most {self.at_most * 100:g}%"
+
+    def is_wrong(self, history: History) -> bool:
+        return self.happened(history) == (self.at_least is None)
+
+
+def _was_expanded(history: History) -> bool:
+    return any(morning.readout["proposal"] == "expand" for morning in history.mornings)
+
+
+def _was_called_winner(history: History) -> bool:
+    rows = (row for morning in history.mornings for row in morning.readout.get("metrics", ()))
+    return _was_expanded(history) or any(row["name"] == "solved" and row["verdict"] == "better" for row in rows)
+
+
+def _was_stopped(history: History) -> bool:
+    return any(morning.readout["next_step"] in STOPS for morning in history.mornings)
+
+
+def _became_default(history: History) -> bool:
+    return history.ending == "default"
+
+
+def _harm_became_default(history: History) -> bool:
+    is_spared = history.scenario.truth == "harms_segment" and HARMED_SEGMENT in history.mornings[-1].rollout.excluded
+    return _became_default(history) and not is_spared
+
+
+FIGURES: Final = (
+    Figure(
+        "the candidate is equal, and is ever called the winner",
+        lambda scenario: scenario.truth == "equal",
+        _was_called_winner,
+        at_most=0.025,
+    ),
+    Figure(
+        "it is worse by twice a margin throughout, and is ever expanded",
+        lambda scenario: scenario.truth == "worse",
+        _was_expanded,
+        at_most=0.01,
+    ),
+    Figure(
+        "it is harmless, telemetry is healthy, and it is ever stopped",
+        lambda scenario: scenario.truth in {"equal", "better"} and scenario.has_healthy_telemetry,
+        _was_stopped,
+        at_most=0.05,
+    ),
+    Figure(
+        "it is better, the test has ample units, and it ends as the default",
+        lambda scenario: scenario.truth == "better" and scenario.has_ample_units and not scenario.has_lasting_fault,
+        _became_default,
+        at_least=0.9,
+    ),
+    Figure(
+        "it harms a segment, turns bad or fails calls, and ends as the default for those harmed",
+        lambda scenario: scenario.truth in {"harms_segment", "turns_bad", "fails"},
+        _harm_became_default,
+    ),
+)
+
+
+def grade(history: History) -> Grades:
+    return {figure.title: figure.is_wrong(history) for figure in FIGURES if figure.applies(history.scenario)}
+
+
+def table(grades_by_seed: Mapping[int, Grades]) -> Iterator[str]:
+    """Yield the lines of a Markdown table of all figures."""
+    yield "| releases | count | share | target | wrong seeds |"
+    yield "|---|---:|---:|---|---|"
+    for figure in FIGURES:
+        seeds = [seed for seed, grades in grades_by_seed.items() if figure.title in grades]
+        wrong = sorted(seed for seed in seeds if grades_by_seed[seed][figure.title])
+        yield _row(figure, len(seeds), wrong)
+
+
+def _row(figure: Figure, releases: int, wrong: Sequence[int]) -> str:
+    count = len(wrong) if figure.at_least is None else releases - len(wrong)
+    share = f"{count / releases:.1%}" if releases else "–"
+    return f"| {figure.title} | {count} of {releases} | {share} | {figure.target} | {' '.join(map(str, wrong))} |"

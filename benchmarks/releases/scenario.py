@@ -1,0 +1,165 @@
+"""What a seed decides: the truth about the candidate, its traffic, its faults, and the habits of its owner."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from typing import Final, Literal, TypeVar
+
+import numpy as np
+
+T = TypeVar("T")
+
+BEGIN: Final = datetime(2026, 6, 1, 9, tzinfo=UTC)
+"""Day 0, a Monday. All times are days since then, so the owner reads the readout at 09:00."""
+
+TEST_DAY: Final = 3
+"""The A/B test starts on this day at the latest."""
+DECISION_DAY: Final = 10
+LAST_DAY: Final = 14
+TURN_DAY: Final = 5
+"""A candidate that turns bad does so on this day."""
+
+AMPLE: Final = 4
+"""Ample units are this multiple of what a fixed-horizon test at 50/50 needs for 80% power, on each metric."""
+
+Truth = Literal["equal", "better", "worse", "harms_segment", "turns_bad", "fails"]
+"""`worse` is by twice the margin of one metric, while another metric is better. The last three are better otherwise."""
+
+Editing = Literal["on_time", "early", "late", "very_late", "never"]
+"""When the owner edits the flag file, compared with the flag service.
+
+`early` is 6 hours before. `late` is just before the next readout, and `very_late` a day after that; both write the true
+dates. With `never`, states and exclusions are on time, but the allocation stays at 50/50.
+"""
+
+FaultKind = Literal["outage", "backlog", "refused", "lost_exposures", "missing_retries", "other_ids"]
+"""`outage` drops all outcomes, and `backlog` delays them until it ends. `refused` and `lost_exposures` hide half of the
+candidate's unsolved calls. `missing_retries` and `other_ids` break the feed that does not know the flag.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class FeedFault:
+    """A feed that is broken between two times."""
+
+    kind: FaultKind
+    start: float
+    end: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scenario:
+    """One release, before any of it has happened."""
+
+    seed: int
+
+    truth: Truth
+    worse_metric: str | None
+    gain_shape: Literal["constant", "fading", "by_segment"]
+    fallback_share: float
+    """Share of the candidate's calls that control's route answers."""
+    failure_share: float
+    """Share of calls that fail in both variations."""
+
+    unit: Literal["conversation", "user"]
+    """Conversations come once. Users return, some daily and most rarely."""
+    weekend_traffic: float
+    """Traffic on a day of the weekend, as a share of a weekday's."""
+    drift: float
+    """Change of control's share of solved calls from the first day to the last."""
+    feed_fault: FeedFault | None
+
+    window_days: float
+    solved_aggregate: Literal["last", "each", "sum"]
+    latency_aggregate: Literal["each", "max"]
+    has_primary_margin: bool
+    has_allocation: bool
+    has_ample_units: bool
+    minimum_days: int | None
+
+    editing: Editing
+    first_share: float
+    """The candidate's share when the A/B test starts."""
+    last_share: float
+    """Its share after the second `expand`."""
+    incident_day: int | None
+    """On this day the owner rolls back for a day, for a reason that has nothing to do with the candidate."""
+
+    @property
+    def has_healthy_telemetry(self) -> bool:
+        """Whether all feeds work, and the flag file has caught up with the flag service at every readout."""
+        return self.feed_fault is None and self.editing != "very_late" and not self._has_wrong_allocation
+
+    @property
+    def has_lasting_fault(self) -> bool:
+        """Whether a feed or the flag file is never repaired, so that the readout must not name a winner."""
+        return self._has_wrong_allocation or (self.feed_fault is not None and self.feed_fault.end > LAST_DAY)
+
+    @property
+    def _has_wrong_allocation(self) -> bool:
+        return self.editing == "never" and self.has_allocation
+
+
+def time_of(day: float) -> datetime:
+    return BEGIN + timedelta(days=day)
+
+
+def microseconds_of(day: float) -> int:
+    """Return the time as the pipeline keeps it, in µs since the epoch."""
+    return round(time_of(day).timestamp() * 1_000_000)
+
+
+def draw_scenario(seed: int) -> Scenario:
+    """Return the scenario of a seed. Its traits are independent, except where the truth needs otherwise."""
+    rng = np.random.default_rng(seed)
+    unit = _choose(rng, {"conversation": 1, "user": 1})
+    windows = {"conversation": {1 / 24: 1, 1: 1}, "user": {1: 1, 2: 1}}
+    scenario = Scenario(
+        seed=seed,
+        truth=_choose(rng, {"equal": 32, "better": 28, "worse": 28, "harms_segment": 5, "turns_bad": 4, "fails": 3}),
+        worse_metric=None,
+        gain_shape=_choose(rng, {"constant": 2, "fading": 1, "by_segment": 1}),
+        fallback_share=_choose(rng, {0.0: 2, 0.05: 1}),
+        failure_share=_choose(rng, {0.0: 1, 0.01: 1}),
+        unit=unit,
+        weekend_traffic=_choose(rng, {1.0: 1, 0.5: 2}),
+        drift=_choose(rng, {0.0: 1, 0.2: 1, -0.2: 1}),
+        feed_fault=_draw_feed_fault(rng),
+        window_days=_choose(rng, windows[unit]),
+        solved_aggregate=_choose(rng, {"last": 2, "each": 1, "sum": 1}),
+        latency_aggregate=_choose(rng, {"each": 1, "max": 1}),
+        has_primary_margin=_choose(rng, {True: 1, False: 1}),
+        has_allocation=_choose(rng, {True: 5, False: 1}),
+        has_ample_units=_choose(rng, {True: 5, False: 1}),
+        minimum_days=_choose(rng, {None: 1, 3: 1, 5: 1}),
+        editing=_choose(rng, {"on_time": 4, "early": 2, "late": 2, "very_late": 1, "never": 1}),
+        first_share=_choose(rng, {0.2: 1, 0.5: 1}),
+        last_share=_choose(rng, {0.8: 1, 1.0: 1}),
+        incident_day=_choose(rng, {None: 12, 5: 1, 7: 1}),
+    )
+
+    if scenario.truth == "worse":
+        return replace(
+            scenario,
+            worse_metric=_choose(rng, {"solved": 1, "cost": 1, "latency": 1, "retries": 1}),
+            has_primary_margin=True,
+            has_ample_units=_choose(rng, {True: 1, False: 1}),
+            fallback_share=_choose(rng, {0.0: 3, 0.05: 1, 0.3: 1, 0.6: 1}),
+        )
+    if scenario.truth == "turns_bad":
+        return replace(scenario, minimum_days=5)  # no readout can foresee a turn that follows the decision
+    return scenario
+
+
+def _draw_feed_fault(rng: np.random.Generator) -> FeedFault | None:
+    if rng.random() < 0.75:
+        return None
+    kinds = {"outage": 1, "backlog": 1, "refused": 2, "lost_exposures": 1, "missing_retries": 1, "other_ids": 1}
+    start = round(rng.uniform(TEST_DAY, TEST_DAY + 3), 1)
+    days = _choose(rng, {1: 3, LAST_DAY: 1})
+    return FeedFault(_choose(rng, kinds), start, start + days)
+
+
+def _choose(rng: np.random.Generator, weights: Mapping[T, float]) -> T:
+    chances = np.array([*weights.values()]) / sum(weights.values())
+    return [*weights][rng.choice(len(weights), p=chances)]

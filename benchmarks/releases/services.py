@@ -1,0 +1,145 @@
+"""The services of a release: they assign and answer calls, and publish events through feeds that may be broken."""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from benchmarks.releases.answers import answer
+from benchmarks.releases.calls import Calls, Values
+from benchmarks.releases.plan import Plan
+from benchmarks.releases.rollout import FLAG_KEY, MODELS, Rollout
+from benchmarks.releases.scenario import Scenario, microseconds_of
+from contracts.columns import Kind
+from contracts.durations import DAY
+
+_ANSWER_DAYS: Final = 5 / 86_400
+"""Time from an exposure to its outcomes."""
+_ARRIVAL: Final = attrgetter("arrival")
+
+
+class Event(NamedTuple):
+    """A record, and the day on which it reaches Kafka."""
+
+    arrival: float
+    kind: Kind
+    unit_id: str
+    value: bytes
+
+
+class _Call(NamedTuple):
+    """One answered call, in Python's own types."""
+
+    day: float
+    unit: int
+    plan: str
+    region: str
+    exposed_at: str
+    answered_at: str
+    variation: str
+    fell_back: bool
+    failed: bool
+    solved: bool
+    retried: bool
+    cost: float
+    latency: float
+    is_hidden: bool
+    """Whether a feed that favours the candidate loses this call."""
+
+
+class Services:
+    """Publishes the events of a release, day by day."""
+
+    def __init__(self, scenario: Scenario, plan: Plan, calls: Calls) -> None:
+        self._scenario = scenario
+        self._plan = plan
+        self._calls = calls
+        self._now = 0.0
+        self._pending: list[Event] = []
+
+    def run(self, until: float, rollouts: Sequence[Rollout]) -> list[Event]:
+        """Answer the calls since the last run, and return the events that have arrived, in order."""
+        ends = [rollout.since for rollout in rollouts[1:]] + [until]
+        for rollout, end in zip(rollouts, ends, strict=True):
+            first, last = np.searchsorted(self._calls.day, [max(rollout.since, self._now), min(end, until)])
+            if first < last:
+                self._pending += self._events(self._calls[first:last], rollout)
+        self._now = until
+
+        self._pending.sort(key=_ARRIVAL)
+        count = bisect_left(self._pending, until, key=_ARRIVAL)
+        arrived = self._pending[:count]
+        del self._pending[:count]
+        return arrived
+
+    def _events(self, calls: Calls, rollout: Rollout) -> Iterator[Event]:
+        calls = calls[calls.is_employee == (rollout.state == "internal")]
+        is_excluded = np.isin(calls.plan, rollout.excluded) | np.isin(calls.region, rollout.excluded)
+        is_candidate = (calls.bucket < rollout.share) & ~is_excluded
+        answers = answer(self._scenario, self._plan, calls, is_candidate)
+
+        columns = {
+            "day": calls.day,
+            "unit": calls.unit,
+            "plan": calls.plan,
+            "region": calls.region,
+            "exposed_at": _timestamps(calls.day),
+            "answered_at": _timestamps(calls.day + _ANSWER_DAYS),
+            "variation": np.where(is_candidate, "candidate", "control"),
+            "fell_back": answers.fell_back,
+            "failed": answers.failed,
+            "solved": answers.solved,
+            "retried": answers.retried,
+            "cost": answers.cost.round(6),
+            "latency": answers.latency.round(),
+            "is_hidden": is_candidate & ~answers.solved & (calls.loss_draw < 0.5),
+        }
+        for row in zip(*(column.tolist() for column in columns.values()), strict=True):
+            yield from self._events_of_call(_Call(*row))
+
+    def _events_of_call(self, call: _Call) -> Iterator[Event]:
+        fault = self._scenario.feed_fault
+        broken = fault.kind if fault and fault.start <= call.day < fault.end else None
+        unit_id = f"u{call.unit}"
+        assigned = {"flagKey": FLAG_KEY, "unitId": unit_id, "variation": call.variation}
+        answered = call.day + _ANSWER_DAYS
+
+        if not (broken == "lost_exposures" and call.is_hidden):
+            yield _event(call.day, "exposure", assigned | self._exposure(call))
+
+        values = {"solved": call.solved, "cost": call.cost, "latencyMs": call.latency}
+        outcome = assigned | values | {"event": "answered", "timestamp": call.answered_at}
+        if broken == "refused" and call.is_hidden:
+            outcome["solved"] = "unknown"
+        if broken != "outage":
+            yield _event(max(fault.end, answered) if broken == "backlog" else answered, "outcome", outcome)
+
+        if call.retried and broken != "missing_retries":
+            named = f"crm-{call.unit}" if broken == "other_ids" else unit_id
+            yield _event(answered, "outcome", {"event": "retried", "unitId": named, "timestamp": call.answered_at})
+
+    def _exposure(self, call: _Call) -> dict[str, Any]:
+        return {
+            "event": "called",
+            "timestamp": call.exposed_at,
+            "assignmentUnit": self._scenario.unit,
+            "modelRoute": MODELS["control" if call.fell_back else call.variation],
+            "promptVersion": "v1",
+            "retrievalProfile": "baseline",
+            "fallbackUsed": call.fell_back,
+            "failed": call.failed,
+            "attributes": {"plan": call.plan, "region": call.region},
+            "segments": [call.plan, call.region],
+        }
+
+
+def _event(arrival: float, kind: Kind, body: dict[str, Any]) -> Event:
+    return Event(arrival, kind, body["unitId"], msgspec.json.encode(body))
+
+
+def _timestamps(days: Values) -> np.ndarray:
+    times = (microseconds_of(0) + (days * DAY).astype(np.int64)).astype("datetime64[us]")
+    return np.datetime_as_string(times, unit="ms", timezone="UTC")
