@@ -105,7 +105,7 @@ class Settings(BaseModel):
     )
     lake: Lake = _setting(
         "./lake",
-        "Where the lake of all workers is: a directory, or a bucket as `s3://bucket/prefix`, `gs://`, `az://`",
+        "Location of the lake: a directory, or a bucket as `s3://bucket/prefix`, `gs://`, `az://`",
         min_length=1,
     )
     flags: Path = _setting("./flags", "Directory of flag files (*.yaml, *.yml)")
@@ -119,33 +119,35 @@ class Settings(BaseModel):
     checkpoint_interval: PositiveDuration = _setting("60s", "How long an event may wait in memory for a checkpoint")
     close_interval: PositiveDuration = Field(
         default_factory=_close_interval,
-        description="How often windows are closed; in a bucket `1h` unless you set it",
+        description="How often windows are closed; the default for a bucket is `1h`",
     )
-    compact_interval: Duration = _setting("1h", "How often small files of past days are merged; 0s for never")
+    compact_interval: Duration = _setting(
+        "1h", "How often small files of past days are compacted; 0s disables compaction"
+    )
     keep_events: PositiveDuration | None = _setting(
-        None, "How long events and other records are kept, such as `180d`; without it, for ever"
+        None, "Retention period of events and other records, such as `180d`; unlimited if not set"
     )
-    keep_facts: PositiveDuration | None = _setting(None, "The same for facts")
+    keep_facts: PositiveDuration | None = _setting(None, "Retention period of facts; unlimited if not set")
     out_of_orderness: Duration = _setting("1m", "How far the watermark is behind the latest event time")
     allowed_lateness: Duration = _setting("1h", "How long after its end a window still accepts events")
     idle_timeout: PositiveDuration = _setting(
-        "5m", "How long all topics must have nothing new before the watermark follows the clock"
+        "5m", "How long all topics must be idle before the watermark follows the clock"
     )
     max_future: Duration = _setting("10m", "How far ahead of the clock an event time may be")
     max_value_bytes: Size = _setting("1MiB", "Size limit of a record's value", le=LONGEST_VALUE)
     max_buffered_rows: int = _setting(1_000_000, "Events in memory at which reading waits for a checkpoint", gt=0)
     max_buffered_bytes: Size = _setting(
-        "1GiB", "Bytes of events in memory at which reading waits for a checkpoint; at most 48 MiB a partition"
+        "1GiB", "Bytes of events in memory at which reading waits for a checkpoint; at most 48 MiB per partition"
     )
     close_rows: int = _setting(500_000, "Close windows earlier if they have this many events", gt=0)
-    memory_limit: Size = _setting("1GB", "Memory for one close or compaction; a GB closes 2 million events at a time")
+    memory_limit: Size = _setting("1GB", "Memory for one close or compaction; 1 GB handles 2 million events")
 
     reroute: bool = _setting(
         "true", "Copy misplaced records to their right partition; if false, they become dead letters"
     )
 
     trace_url: Annotated[str, AfterValidator(_trace_url)] | None = _setting(
-        None, "Where traces are, as `https://traces.example.com/trace/{traceId}`, to link to them"
+        None, "URL template for links to traces, such as `https://traces.example.com/trace/{traceId}`"
     )
 
     serve_password: SecretStr | None = _setting(None, "Password that `evidence serve` asks for, with any user name")
@@ -154,9 +156,9 @@ class Settings(BaseModel):
     )
 
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)
-    web_port: int = _setting(6066, "Port of the worker's web server; 0 for none", ge=0, le=_GREATEST_PORT)
+    web_port: int = _setting(6066, "Port of the worker's web server; 0 disables it", ge=0, le=_GREATEST_PORT)
     log_level: Annotated[Literal["DEBUG", "INFO", "WARNING", "ERROR"], BeforeValidator(str.upper)] = _setting(
-        "INFO", "Lowest level that is logged"
+        "INFO", "Minimum log level"
     )
     log_format: Annotated[Literal["text", "json"], BeforeValidator(str.lower)] = _setting(
         "text", "Format of log lines: text or json"
@@ -169,16 +171,16 @@ class Settings(BaseModel):
         Annotated[Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"], BeforeValidator(str.upper)] | None
     ) = _setting(None, "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER")
     kafka_sasl_username: str | None = _setting(None, "User name, or ID of an OpenID client")
-    kafka_sasl_password: SecretStr | None = _setting(None, "Password, or secret of that client")
+    kafka_sasl_password: SecretStr | None = _setting(None, "Password, or secret of an OpenID client")
     kafka_msk_region: str | None = _setting(
-        None, "For OAUTHBEARER: AWS region of an Amazon MSK cluster, which takes tokens of IAM"
+        None, "For OAUTHBEARER: AWS region of an Amazon MSK cluster with IAM authentication"
     )
     kafka_token_url: Annotated[str, Field(pattern=r"^https?://\S+$")] | None = _setting(
         None, "For OAUTHBEARER: token endpoint of an OpenID provider"
     )
-    kafka_token_scope: str | None = _setting(None, "Scope to ask that provider for")
+    kafka_token_scope: str | None = _setting(None, "OAuth scope to request from that provider")
     kafka_token_command: str | None = _setting(
-        None, "For OAUTHBEARER: command that prints a token, or the JSON answer of a token endpoint"
+        None, "For OAUTHBEARER: command that prints a token, or the JSON response of a token endpoint"
     )
     kafka_token_extensions: str | None = _setting(None, "For OAUTHBEARER: SASL extensions, as name=value,name=value")
     kafka_ssl_ca: Path | None = _setting(

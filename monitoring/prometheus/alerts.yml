@@ -17,7 +17,7 @@ groups:
         for: 3m
         labels: {severity: page}
         annotations:
-          summary: The workers own only {{ $value }} partitions; nobody reads the others.
+          summary: The workers own only {{ $value }} partitions; the others are not being read.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencepartitionsunowned'
 
       - alert: EvidenceCheckpointOverdue
@@ -32,7 +32,7 @@ groups:
         expr: sum by (instance) (increase(evidence_storage_failures_total[5m])) > 0
         labels: {severity: page}
         annotations:
-          summary: The lake's disk refuses checkpoints of {{ $labels.instance }}.
+          summary: The worker {{ $labels.instance }} cannot write checkpoints to the lake.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencestoragefailing'
 
       - alert: EvidenceDeadLettersBlocked
@@ -91,7 +91,7 @@ groups:
         expr: sum(increase(evidence_fenced_total[15m])) > 5
         labels: {severity: ticket}
         annotations:
-          summary: Workers took each other's partitions {{ $value | humanize }} times in 15 minutes.
+          summary: Workers were fenced {{ $value | humanize }} times in 15 minutes.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencefencedoften'
 
       - alert: EvidenceFlagFileInvalid
@@ -144,7 +144,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.topic }} has no records, which is not usual at this time; other topics have."
+          summary: "{{ $labels.topic }} is unusually silent, while other topics have records."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetopicsilent'
 
       - alert: EvidenceAllTopicsSilent
@@ -153,7 +153,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: No topic has records, which is not usual at this time.
+          summary: All topics are unusually silent.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencealltopicssilent'
 
       - alert: EvidenceRecordsRefused
@@ -196,7 +196,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the records came after their window had closed."
+          summary: "{{ $value | humanizePercentage }} of the records arrived after their window had closed."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordslate'
 
       - alert: EvidenceExposuresMissing

@@ -34,7 +34,9 @@ class Definition(NamedTuple):
 METRICS: Final[Mapping[str, Definition]] = {
     "evidence_ready": Definition("gauge", (), "1 while all partitions make progress; see /readyz."),
     "evidence_assigned_partitions": Definition("gauge", (), "Partitions that this worker owns."),
-    "evidence_topic_partitions": Definition("gauge", (), "Partitions of each topic, which all workers together own."),
+    "evidence_topic_partitions": Definition(
+        "gauge", (), "Partitions per topic; all workers together should own this many."
+    ),
     "evidence_outdated_flag_files": Definition(
         "gauge", (), "Flag files of this worker that are not used, because another worker has newer ones."
     ),
@@ -45,7 +47,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "evidence_dead_letters_total": Definition(
         "counter",
         ("flag_key", "variation", "reason"),
-        "Dead letters, by what the record names; `other` stands for names that no flag file has.",
+        "Dead letters, by the flag and variation in the record; `other` if no flag file has them.",
     ),
     "evidence_misplaced_total": Definition(
         "counter",
@@ -65,19 +67,19 @@ METRICS: Final[Mapping[str, Definition]] = {
         "gauge", ("topic", "partition"), "Age of the newest record read; 0 if there are no newer ones."
     ),
     "evidence_uncommitted_records": Definition(
-        "gauge", ("topic", "partition"), "Records that are read, but not in the lake yet."
+        "gauge", ("topic", "partition"), "Records that were read but are not in the lake yet."
     ),
     "evidence_watermark_lag_seconds": Definition(
-        "gauge", ("partition",), "How far the watermark is behind the clock; no window closes while it stands still."
+        "gauge", ("partition",), "How far the watermark is behind the clock; no window closes while it is stuck."
     ),
     "evidence_closed_through_timestamp_seconds": Definition(
         "gauge", ("partition",), "Event time up to which windows are closed."
     ),
     "evidence_checkpoint_age_seconds": Definition(
-        "gauge", ("partition",), "How long the oldest record read has waited to be in the lake."
+        "gauge", ("partition",), "How long the oldest uncommitted record has waited for a checkpoint."
     ),
     "evidence_checkpoint_duration_seconds": Definition(
-        "histogram", ("kind",), "Duration of checkpoints, with a close of windows and without."
+        "histogram", ("kind",), "Duration of checkpoints, by whether they closed windows."
     ),
     "evidence_checkpoint_size_bytes": Definition(
         "histogram", ("kind",), "Bytes that checkpoints wrote; if they are small, raise EVIDENCE_CHECKPOINT_INTERVAL."
@@ -115,7 +117,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "evidence_rollback_signal_end_timestamp_seconds": Definition(
         "gauge",
         ("flag_key", "rule", "variation", "segment", "severity"),
-        "When such a signal last ended, or 0; harm continues while this is before the time that it was raised.",
+        "When that signal last ended, or 0; it is open while this is earlier than when it was raised.",
     ),
 }
 
