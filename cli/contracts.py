@@ -27,7 +27,7 @@ contracts_app = typer.Typer(
     help="Check and compare flag files, print JSON Schemas.", no_args_is_help=True, add_completion=False
 )
 
-AsOf = Annotated[str | None, typer.Option("--as-of", metavar="DATE", help="Judge as of this day; default: today.")]
+AsOf = Annotated[str | None, typer.Option("--as-of", metavar="DATE", help="Check as of this date; default: today.")]
 
 _NAMES: Final[Mapping[ChangeEffect, str]] = {"breaking": "breaking", "epoch": "new epoch", "additive": "additive"}
 _MEANINGS: Final[Mapping[ChangeEffect, str]] = {
@@ -82,7 +82,7 @@ def check(
 @contracts_app.command("diff")
 def diff(
     old: Annotated[Path, typer.Argument(help="The old flag file, or a directory of them.")],
-    new: Annotated[Path, typer.Argument(help="The new one.")],
+    new: Annotated[Path, typer.Argument(help="The new flag file, or a directory of them.")],
     fail_on: Annotated[
         Literal["epoch", "breaking"] | None, typer.Option(help="Exit 1 if a change has this effect, or a worse one.")
     ] = None,
@@ -100,9 +100,11 @@ def diff(
 @contracts_app.command("schema")
 def schema(
     name: Annotated[
-        Literal["exposure", "outcome", "guardrail", "flag-file", "signal"], typer.Argument(help="What to describe.")
+        Literal["exposure", "outcome", "guardrail", "flag-file", "signal"], typer.Argument(help="The schema to print.")
     ],
-    any_flag: Annotated[bool, typer.Option("--any-flag", help="Accept events of any flag; read no flag file.")] = False,
+    any_flag: Annotated[
+        bool, typer.Option("--any-flag", help="Accept events of any flag, without reading flag files.")
+    ] = False,
 ) -> None:
     """Print the JSON Schema of an event, a flag file or a rollback signal.
 

@@ -18,24 +18,24 @@ from pipeline.settings import load
 
 
 def demo(
-    home: Annotated[Path | None, typer.Option(help="A new directory; build/demo-… if not given.")] = None,
-    events: Annotated[int, typer.Option(min=2_000, help="About how many events to publish.")] = 20_000,
+    home: Annotated[Path | None, typer.Option(help="A new directory for the results; default: build/demo-….")] = None,
+    events: Annotated[int, typer.Option(min=2_000, help="Approximate number of events to publish.")] = 20_000,
 ) -> None:
-    """Publish an A/B test with planted faults to a broker of its own, run the worker, and compare the result."""
+    """Publish an A/B test with injected faults to an embedded broker, run the worker, and check the result."""
     if run_demo(home, events=events).wrong:
         raise typer.Exit(Exit.WRONG)
 
 
 def traffic(
     rate: Annotated[float, typer.Option(min=0.1, help="Events per second.")] = 50.0,
-    harm: Annotated[HarmName | None, typer.Option(help="What goes wrong with all variations but control.")] = None,
-    after: Annotated[str, typer.Option(metavar="DURATION", help="When the harm begins, after the first event.")] = "0s",
+    harm: Annotated[HarmName | None, typer.Option(help="Harm to inject into all variations except control.")] = None,
+    after: Annotated[str, typer.Option(metavar="DURATION", help="Delay between the first event and the harm.")] = "0s",
     since: Annotated[
-        str, typer.Option(metavar="DURATION", help="How long ago the first event was; the past is published at once.")
+        str, typer.Option(metavar="DURATION", help="Start this long ago; past events are published at once.")
     ] = "0s",
-    seconds: Annotated[float, typer.Option(min=0, help="Stop after this time; never if not given.")] = math.inf,
+    seconds: Annotated[float, typer.Option(min=0, help="Stop after this duration; default: never.")] = math.inf,
 ) -> None:
-    """Publish synthetic events for all flags until stopped: healthy experiments, unless you plant a harm."""
+    """Publish synthetic events for all flags until stopped. Experiments are healthy unless you pass --harm."""
     settings = load()
     contracts = flag_files(settings.flags).usable()
     for contract in contracts:

@@ -15,7 +15,8 @@ WIDTH: Final = 110  # characters in a line, fewer on a narrow terminal
 
 def doctor(
     records: Annotated[
-        int | None, typer.Option(min=1, help=f"Newest records to read of each partition (default: {DEFAULT_RECORDS}).")
+        int | None,
+        typer.Option(min=1, help=f"Number of newest records to read per partition (default: {DEFAULT_RECORDS})."),
     ] = None,
     since: Annotated[
         str | None, typer.Option(help="Read all records since this time: 2026-06-07T10:15:30Z, or an age such as 25h.")
@@ -23,7 +24,7 @@ def doctor(
     time_limit: Annotated[float, typer.Option(min=1, help="Stop reading after this many seconds.")] = 30.0,
     as_json: JsonOption = False,
 ) -> None:
-    """Find out what is wrong with the producers, from a sample of the topics. Exits 1 if anything is."""
+    """Diagnose problems in the producers from a sample of the topics. Exits 1 if it finds any."""
     report = diagnose(load(), records, since, time_limit)
     if as_json:
         say(json.dumps(report.as_json()))

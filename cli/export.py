@@ -10,7 +10,7 @@ from pipeline.clock import Clock
 from pipeline.settings import load
 from sinks.extras import remedy
 
-export = typer.Typer(help="Keep a Delta log beside the lake's files.", no_args_is_help=True, add_completion=False)
+export = typer.Typer(help="Export a Delta log for warehouses.", no_args_is_help=True, add_completion=False)
 
 
 @export.callback()
@@ -20,9 +20,9 @@ def _group() -> None:
 
 @export.command("delta")
 def delta(as_json: JsonOption = False) -> None:
-    """Bring the Delta log of each table up to date, for Databricks, Microsoft Fabric and others.
+    """Update the Delta log of each table, for Databricks, Microsoft Fabric and others.
 
-    The log names the files that are there; no data is copied. Run it as often as readers need new facts.
+    The log lists the existing files; no data is copied. Run it as often as readers need new facts.
     """
     try:
         from sinks.maintenance.delta_log import update_logs  # noqa: PLC0415 - an extra

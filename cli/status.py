@@ -32,7 +32,7 @@ _MOST_REFUSED: Final = 8
 
 
 def status(
-    watch: Annotated[bool, typer.Option("--watch", help="Refresh it on the whole terminal until Ctrl-C.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", help="Refresh in full screen until Ctrl-C.")] = False,
     seconds: Annotated[float, typer.Option(min=0.5, help="Seconds between refreshes.")] = 2.0,
     as_json: JsonOption = False,
 ) -> None:

@@ -28,11 +28,11 @@ topics = typer.Typer(
 
 @topics.command("create")
 def create(
-    partitions: Annotated[int, typer.Option(min=1, help="Partitions of each topic, if none exists yet.")] = 12,
-    replication: Annotated[int, typer.Option(help="Replicas of each; -1 for the brokers' default.")] = -1,
+    partitions: Annotated[int, typer.Option(min=1, help="Partitions per topic, unless one already exists.")] = 12,
+    replication: Annotated[int, typer.Option(help="Replication factor; -1 for the brokers' default.")] = -1,
     as_json: JsonOption = False,
 ) -> None:
-    """Create those of the three topics, their dead-letter topics and the topic of rollback signals that are missing."""
+    """Create any missing topics: the three input topics, their dead-letter topics and the signals topic."""
     settings = load()
     made = cluster.create_topics(settings, _contracts(settings), partitions, replication)
     if as_json:

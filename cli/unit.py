@@ -32,7 +32,7 @@ def unit(
     unit_id: Annotated[str, typer.Argument(metavar="ID", help="The unit, such as conv_98271.")],
     as_json: JsonOption = False,
 ) -> None:
-    """Show all records of a unit, what became of each, and whether the unit counts in the readout."""
+    """Show all records of a unit, how each was processed, and whether the unit counts in the readout."""
     from readout.unit.path import path_of  # noqa: PLC0415 - loads DuckDB
 
     settings = load()

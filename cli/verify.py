@@ -18,10 +18,10 @@ _START: Final = re.compile(r"(.+):(\d+):(\d+)", re.ASCII)
 
 
 def verify(
-    partition: Annotated[list[int] | None, typer.Option(min=0, help="Audit this partition; may be repeated.")] = None,
+    partition: Annotated[list[int] | None, typer.Option(min=0, help="Audit only this partition; repeatable.")] = None,
     start: Annotated[
         list[str] | None,
-        typer.Option("--from", metavar="TOPIC:PARTITION:OFFSET", help="Read from this offset on; may be repeated."),
+        typer.Option("--from", metavar="TOPIC:PARTITION:OFFSET", help="Start at this offset; repeatable."),
     ] = None,
     lake_only: Annotated[bool, typer.Option("--lake-only", help="Run only the checks that need no Kafka.")] = False,
     as_json: JsonOption = False,

@@ -18,7 +18,7 @@ def worker(
         bool, typer.Option("--stop-at-end", help="Read up to the end offsets found at the start, then exit.")
     ] = False,
     close_windows: Annotated[
-        bool, typer.Option("--close-windows", help="Then treat the input as complete and close every window.")
+        bool, typer.Option("--close-windows", help="At the end, treat the input as complete and close all windows.")
     ] = False,
 ) -> None:
     """Read the topics and write the lake, until SIGTERM or the end of input."""

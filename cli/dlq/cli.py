@@ -28,7 +28,7 @@ from pipeline.settings import Settings, load
 from sinks.storage import open_storage
 
 dlq_app = typer.Typer(
-    help="See which records were refused and why, correct them, and publish them again.",
+    help="Inspect, correct and replay refused records in the dead-letter queue.",
     no_args_is_help=True,
     add_completion=False,
 )
@@ -53,7 +53,7 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     until: Until = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Count dead letters by topic, reason, flag and variation, without those that were replayed or dismissed."""
+    """Count dead letters by topic, reason, flag and variation, except replayed and dismissed ones."""
     now = Clock().now()
     chosen = _filter(reason, flag, at, since, until)
     settings = load()
@@ -70,10 +70,12 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
 
 @dlq_app.command("show")
 def show(
-    at: Annotated[str, typer.Argument(metavar="TOPIC/PARTITION/OFFSET", help="Where the refused record is.")],
+    at: Annotated[
+        str, typer.Argument(metavar="TOPIC/PARTITION/OFFSET", help="Topic, partition and offset of the refused record.")
+    ],
     as_json: JsonOption = False,
 ) -> None:
-    """Show one dead letter: what is wrong with each field, headers and value."""
+    """Show one dead letter: its field errors, headers and value."""
     chosen = Filter(origins=(at,))
     settings = load()
     reader = KafkaReader(settings)
@@ -96,20 +98,20 @@ def replay(  # noqa: PLR0913, PLR0917
     assignments: Annotated[
         list[str] | None,
         typer.Option(
-            "--set", metavar="FIELD=VALUE", help="Correct a field of all of them, as in flagKey=route; repeatable."
+            "--set", metavar="FIELD=VALUE", help="Set a field in all selected records, as in flagKey=route; repeatable."
         ),
     ] = None,
     shift: Annotated[
         str | None,
-        typer.Option(help="Move the time of all of them, as in -1h, if their clock was wrong; 0s if it was right."),
+        typer.Option(help="Shift their event times, as in -1h; 0s confirms that the times are correct."),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be sent.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Publish the records of dead letters again, each once; run it again if it was stopped.
+    """Republish dead letters, each exactly once. If it is interrupted, run it again.
 
-    Sends only what is valid now, and nothing that the lake has or has deleted. Late records count without a replay.
-    Exits 4 if records are left that need a fix first.
+    Skips records that are still invalid, already in the lake, or deleted from it. Late records count without a replay.
+    Exits 4 if some records still need a fix.
     """
     chosen = replace(_filter(reason, flag, at, since, until), variations=variation or ())
     settings = load()
@@ -146,10 +148,10 @@ def dismiss(  # noqa: PLR0913, PLR0917
     at: At = None,
     since: Since = None,
     until: Until = None,
-    undo: Annotated[bool, typer.Option("--undo", help="List them and replay them again.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Restore dismissed dead letters.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count them.")] = False,
 ) -> None:
-    """Take dead letters that nobody will repair off the list; their records stay in their topics."""
+    """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
     chosen = _filter(reason, flag, at, since, until)
     if chosen == Filter():
         raise SettingsError("choose dead letters with --reason, --flag, --at, --since or --until")

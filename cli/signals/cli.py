@@ -29,7 +29,7 @@ from sinks.storage import open_storage
 
 def signals(
     signal: Annotated[
-        str | None, typer.Argument(metavar="ID", help="Explain the signal whose ID begins like this.")
+        str | None, typer.Argument(metavar="ID", help="The signal to explain: its ID, or its first digits.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -85,7 +85,7 @@ def acknowledge(
 
 def backtest(
     flag: Annotated[str, typer.Argument(help="The key of the flag.")],
-    since: Annotated[str, typer.Option(help="Where to begin: 2026-06-07T10:15:30Z, or 30d ago.")] = "30d",
+    since: Annotated[str, typer.Option(help="Start time: 2026-06-07T10:15:30Z, or an age such as 30d.")] = "30d",
     as_json: JsonOption = False,
     html: Annotated[Path | None, typer.Option(metavar="FILE", help="Write a page with a chart for each rule.")] = None,
 ) -> None:

@@ -84,19 +84,19 @@ class Share(NamedTuple):
     def matters(self) -> bool:
         """Whether so many faulty ones are the fault of a producer, not a test or a passing error.
 
-        The alerts for refused and misplaced records have the same 1 %. Half of them are a fault, however few there are.
+        The alerts for refused and misplaced records also use 1%. Half of a sample is a fault, however small it is.
         """
         return self.some > 0 and (
             2 * self.some >= self.of or (self.some >= LEAST_RECORDS and self.some >= LEAST_SHARE * self.of)
         )
 
     def __str__(self) -> str:
-        """Return `12 of 1,000 (1.2 %)`, or `all 1,000`, or `none of 1,000`."""
+        """Return `12 of 1,000 (1.2%)`, or `all 1,000`, or `none of 1,000`."""
         if self.some in {0, self.of}:
             return f"all {self.of:,}" if self.some else f"none of {self.of:,}"
         percent = min(max(100 * self.some / self.of, 0.1), 99.9)
         digits = 0 if 10 <= percent <= 99 else 1  # noqa: PLR2004 - two digits are enough
-        return f"{self.some:,} of {self.of:,} ({percent:.{digits}f} %)"
+        return f"{self.some:,} of {self.of:,} ({percent:.{digits}f}%)"
 
 
 @dataclass(frozen=True, slots=True)

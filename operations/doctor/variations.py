@@ -27,7 +27,7 @@ LEAST_RENAMED: Final = 5
 """Units with another ID in outcomes than in exposures, and at least half of those that seem to have no exposure."""
 
 SILENT_UNITS: Final = 300
-"""So many exposed units without any outcome are not chance, even if only 2 % usually have one."""
+"""So many exposed units without any outcome are not chance, even if only 2% usually have one."""
 
 Parts = Mapping[str, Share]
 """A part of the units of each variation."""
@@ -160,7 +160,7 @@ def _check_split(flag: FlagSample) -> Result:
     is_far = any(abs(units[name] / total - share) >= LEAST_DIFFERENCE * share for name, share in shares.items())
     if is_far and split_p_value([units[name] for name in shares], [*shares.values()], concentration=100) < CHANCE:
         details = [
-            Detail(f"{name}: {Share(units[name], total)} units, {100 * share:.3g} % expected")
+            Detail(f"{name}: {Share(units[name], total)} units, {100 * share:.3g}% expected")
             for name, share in shares.items()
         ]
         return Finding("uneven_split", "the units are not split as the flag file says.", details)

@@ -69,10 +69,10 @@ def test_a_finding_is_shown_with_its_reason_and_its_fix() -> None:
     [
         (0, 10, "none of 10"),
         (10, 10, "all 10"),
-        (1, 9_999, "1 of 9,999 (0.1 %)"),
-        (9_998, 9_999, "9,998 of 9,999 (99.9 %)"),
-        (125, 1_000, "125 of 1,000 (12 %)"),
-        (12, 1_000, "12 of 1,000 (1.2 %)"),
+        (1, 9_999, "1 of 9,999 (0.1%)"),
+        (9_998, 9_999, "9,998 of 9,999 (99.9%)"),
+        (125, 1_000, "125 of 1,000 (12%)"),
+        (12, 1_000, "12 of 1,000 (1.2%)"),
     ],
 )
 def test_shares_are_never_rounded_to_all_or_nothing(count: int, of: int, expected: str) -> None:

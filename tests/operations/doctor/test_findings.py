@@ -223,7 +223,7 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
         ),
         pytest.param(
             to("outcome", lambda s: s.with_body(humanCorrection=-1 if s.body["humanCorrection"] else 1)),
-            "humanCorrection is -1 in 83 of 784 (11 %) outcomes, and a proportion needs true or false",
+            "humanCorrection is -1 in 83 of 784 (11%) outcomes, and a proportion needs true or false",
             id="minus one",
         ),
         pytest.param(
