@@ -6,8 +6,8 @@ from typing import Annotated
 import typer
 
 from cli.console import shown_progress
-from cli.process import hold_memory
 from contracts.errors import SettingsError
+from pipeline.allocator import hold_memory
 from pipeline.settings import load
 from pipeline.telemetry.logs import configure
 from pipeline.worker import Worker
@@ -28,5 +28,5 @@ def worker(
     configure(settings)
     hold_memory()
     with shown_progress("offsets") as progress:
-        one = Worker(settings, stop_at_end=stop_at_end, close_windows=close_windows, progress=progress)
-        asyncio.run(one.run())
+        instance = Worker(settings, stop_at_end=stop_at_end, close_windows=close_windows, progress=progress)
+        asyncio.run(instance.run())
