@@ -9,7 +9,7 @@ from collections.abc import Awaitable
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, SupportsFloat, TypeVar, cast, final
+from typing import TYPE_CHECKING, Final, SupportsFloat, TypeVar, cast, final
 
 from evidence_client.assignments import Assignment, Route
 from evidence_client.calls import Call
@@ -22,6 +22,11 @@ if TYPE_CHECKING:
     from evidence_client.evidence import Evidence
 
 Response = TypeVar("Response")
+
+_NO_MODEL: Final = (
+    "the response ({}) names no model, so the assigned one is recorded; pass the SDK's parsed response, "
+    "or call run.executed()"
+)
 
 
 @final
@@ -198,6 +203,8 @@ class Run:
                 reply.read_chunk(response, time.perf_counter())
             else:
                 reply.read_response(response, time.perf_counter())
+                if route is not None and reply.usage.model is None:
+                    self._evidence.skip("odd_value", _NO_MODEL.format(type(response).__name__))
         except Exception as error:  # noqa: BLE001 - the service must get its response
             self._evidence.skip("odd_value", f"a response could not be read: {type(error).__name__}")
         return response

@@ -146,6 +146,15 @@ async def test_a_deadline_is_a_cancelled_exposure_unless_the_call_is_hedged(serv
     assert service.evidence.counts().skipped == {"hedged": 1}
 
 
+@pytest.mark.parametrize("service", ["chat"], indirect=True)
+def test_a_response_without_a_model_is_reported(service):
+    """Otherwise a gateway's fallback would look like the assigned route, and nobody would know why."""
+    with service.run() as run:
+        run.answered(service.sdk.chat.completions.with_raw_response.create(**GPT))
+    assert service.recorded()["modelRoute"] == "gpt-4.1"
+    assert service.evidence.counts().skipped == {"odd_value": 1}
+
+
 def test_a_stream_that_nobody_reads_is_cancelled():
     published = MemoryPublisher()
     with Evidence(published).run(ASSIGNMENT) as run:
