@@ -113,8 +113,10 @@ def _explain(plan: Plan, unfit_dead_letters: Sequence[str]) -> Iterator[str]:
     yield "  All facts are kept, and open windows continue."
     if plan.starts_generation:
         yield f"  Running workers stop, and generation {plan.generation} starts with {plan.open_events:,} open events."
-    if plan.new_topics:
+    if plan.mirrored:
         yield f"  The new topics are read from the start, except {plan.mirrored:,} records that were read before."
+    elif plan.new_topics:
+        yield "  The new topics are read from the start."
     if unfit_dead_letters:
         yield f"  These dead-letter topics are created or get more partitions: {', '.join(unfit_dead_letters)}."
 

@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from contracts.errors import ContractError, LakeError, SettingsError
 from contracts.flags import Contract, load_contract
-from operations.audit.generations import audit_earlier_generations, restrict_to_current
+from operations.audit.generations import audit_earlier_generations, restrict_to_current, units_of_partition
 from operations.audit.lake_files import FilesMoved, find_foreign_files, store_files
 from operations.audit.offsets import SCHEMAS, VIEWS, ReroutedRecords, compare_offsets, compare_totals
 from operations.audit.report import CHECKS_OF_TOPICS, CHECKS_OF_UNITS, Report
@@ -133,7 +133,7 @@ class _Audit:
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
         rows.add("topics", [(each.name, each.first_offset, each.next_offset, each.closed_offset) for each in topics])
         if self.earlier_units is not None:
-            rows.add_table("earlier_units", self.earlier_units)
+            rows.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
         report.gaps += manifest.gaps
         for flag, horizon in manifest.horizons.items():
             rows.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])

@@ -17,6 +17,7 @@ import pyarrow.compute as pc
 
 from contracts.durations import DAY
 from contracts.errors import LakeError
+from contracts.placement import murmur2_partition
 from operations.audit.offsets import SCHEMAS, VIEWS
 from operations.audit.report import CHECKS_OF_TOPICS, Report
 from operations.audit.scratch import Scratch
@@ -86,6 +87,14 @@ def audit_earlier_generations(storage: Storage, report: Report, scratch: Path | 
         for flag, unit in rows.rows(_REOPENED):
             report.wrong("facts", "doubled", f"{flag}, unit {unit!r} has overlapping windows of one variation")
     return pa.concat_tables(units)
+
+
+def units_of_partition(units: pa.Table, manifest: Manifest) -> pa.Table:
+    """Return the units that belong to a partition in the current generation."""
+    if not len(units):
+        return units
+    partitions = murmur2_partition(units["unit_id"].combine_chunks(), manifest.topics["exposure"].partitions)
+    return units.filter(pa.array(partitions == manifest.partition))
 
 
 def restrict_to_current(rows: Scratch, manifest: Manifest) -> None:

@@ -192,6 +192,14 @@ def test_the_audit_finds_open_events_that_were_not_carried_over(world: World) ->
     assert wrong(world.audit()) == {"account": {"without a fate": len(OPEN)}}
 
 
+def test_the_audit_counts_each_unit_of_an_earlier_generation_once(world: World) -> None:
+    world.cluster.grow(3)
+    world.adoption().apply()
+    world.work()
+    [facts] = [check for check in world.audit().checks if check.name == "facts"]
+    assert facts.counts["units left out"] == len(OPEN)
+
+
 def test_the_audit_accepts_facts_whose_events_are_gone_from_lake_and_topics(world: World) -> None:
     expire_first_day(world)
     for topic, partition in itertools.product(("exposures", "outcomes"), range(2)):
