@@ -4,7 +4,7 @@ python -m benchmarks.soak [--units 1000000] [--hours 96] [--minutes 10]
 
 `--units` are open at a time once the first windows have closed. Each has 2.2 events; `--hours` of event time are
 published in `--minutes`. At the end all facts are compared with those that a DuckDB script computes. Exits 1 if
-something is not flat or a fact is wrong. The plots go to benchmarks/soak.png.
+something grows or a fact is wrong. The plots go to build/soak.png.
 """
 
 import argparse
@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, Literal
 
 import matplotlib as mpl
 
@@ -43,33 +43,39 @@ CLOSING_SINCE: Final = 36.0  # hours of event time: the first windows have close
 AGEING_SINCE: Final = 76.0  # 3 windows, 2 latenesses and a margin: the first residue is deleted
 TOLERANCE: Final = 1.2
 
+PARTITIONS: Final = 4
+FILES_LIMIT: Final = PARTITIONS * 40  # ten files in each of four size classes; see `merge_plan`
+MANIFEST_LIMIT_KB: Final = PARTITIONS * 0.2 * (LISTED["files"] + LISTED["closes"])  # then entries move to archives
+
+Trend = Literal["flat", "bounded", "grows", "too short to tell"]
+
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """A measure that must stay flat after `since` hours of event time.
+    """A measure that must not grow after `since` hours of event time.
 
-    It is flat if the median of the second half is at most 1.2 times that of the first half, or at most `slack` above
-    it.
+    It is flat if the median of the second half is at most 1.2 times that of the first half, or at most `slack` above.
     """
 
     name: str
     label: str
-    slack: float
+    slack: float = 0
     since: float = CLOSING_SINCE
+    limit: float | None = None
+    """For a sawtooth, whose halves differ by chance: the peak that it is designed to stay below."""
 
 
 MEASURES: Final = (
-    Measure("worker_0", "memory of worker 1, MB", 50),
-    Measure("worker_1", "memory of worker 2, MB", 50),
-    Measure("segments", "segments", 20),
-    Measure("segment_mb", "segments, MB", 1),
-    Measure("residue_files", "residue files", 8, AGEING_SINCE),
-    Measure("residue_mb", "residue, MB", 1, AGEING_SINCE),
-    # they grow by so much until old entries are archived
-    Measure("manifest_kb", "newest manifests, KB", 4 * (0.2 * LISTED["files"] + 0.15 * LISTED["closes"])),
-    Measure("close_s", "a close, s", 0.1),
-    Measure("checkpoint_s", "a checkpoint, s", 0.1),
-    Measure("lag_s", "lag, in seconds of publishing, s", 5),
+    Measure("worker_0", "memory of worker 1, MB", slack=50),
+    Measure("worker_1", "memory of worker 2, MB", slack=50),
+    Measure("segments", "segment files", limit=FILES_LIMIT),
+    Measure("segment_mb", "segments, MB", slack=1),
+    Measure("residue_files", "residue files", since=AGEING_SINCE, limit=FILES_LIMIT),
+    Measure("residue_mb", "residue, MB", slack=1, since=AGEING_SINCE),
+    Measure("manifest_kb", "newest manifests, KB", limit=MANIFEST_LIMIT_KB),
+    Measure("close_s", "a close, s", slack=0.1),
+    Measure("checkpoint_s", "a checkpoint, s", slack=0.1),
+    Measure("lag_s", "consumer lag, s", slack=5),
 )
 
 
@@ -79,7 +85,7 @@ def main() -> None:
     parser.add_argument("--units", type=int, default=1_000_000, help="units that are open at a time")
     parser.add_argument("--hours", type=float, default=96, help="hours of event time; windows last 24")
     parser.add_argument("--minutes", type=float, default=10, help="how long publishing takes")
-    parser.add_argument("--picture", type=Path, default=ROOT / "benchmarks" / "soak.png", help="where the plots go")
+    parser.add_argument("--picture", type=Path, default=ROOT / "build" / "soak.png", help="where the plots go")
     options = parser.parse_args()
     stream = Stream(SHAPES["plain"], int(options.units / OPEN_HOURS * options.hours * 2.2), hours=options.hours)
     with start_testbed() as testbed:
@@ -88,16 +94,16 @@ def main() -> None:
     plot(samples, title, options.picture)
     print(f"{title}\n\n| | first half | second half | |\n|---|---:|---:|---|")
     verdicts = [judge(samples, measure) for measure in MEASURES]
-    for measure, (first, second, is_flat) in zip(MEASURES, verdicts, strict=True):
-        trend = {True: "flat", False: "**grows**", None: "not long enough to tell"}[is_flat]
-        print(f"| {measure.label}, from hour {measure.since:g} | {first:,.2f} | {second:,.2f} | {trend} |")
+    for measure, (first, second, trend) in zip(MEASURES, verdicts, strict=True):
+        limit = "" if measure.limit is None else f", limit {measure.limit:g}"
+        print(f"| {measure.label}, from hour {measure.since:g} | {first:,.2f} | {second:,.2f} | {trend}{limit} |")
     print(f"\n{samples[-1]['facts']:,.0f} facts{''.join(f'{chr(10)}wrong: {fact}' for fact in wrong)}")
-    sys.exit(bool(wrong) or any(is_flat is False for *_, is_flat in verdicts))
+    sys.exit(bool(wrong) or any(trend == "grows" for *_, trend in verdicts))
 
 
 def _soak(testbed: Testbed, stream: Stream, hours: float, seconds: float) -> tuple[list[Sample], list[object]]:
     """Return the samples, and some of the facts that are wrong."""
-    settings = testbed.prepare("soak", stream, ())
+    settings = testbed.prepare("soak", stream, (), partitions=PARTITIONS)
     samples: list[Sample] = []
     published = 0
 
@@ -165,15 +171,20 @@ def sample(run: Run, since: float) -> Sample:
     return values
 
 
-def judge(samples: Sequence[Sample], measure: Measure) -> tuple[float, float, bool | None]:
-    """Return the medians of both halves after `measure.since`, and whether it is flat; None if there are too few."""
+def judge(samples: Sequence[Sample], measure: Measure) -> tuple[float, float, Trend]:
+    """Return the medians of both halves after `measure.since`, and the trend."""
     known = [each for each in samples if each["hour"] >= measure.since and measure.name in each]
     if len(known) < 4:
-        return 0, 0, None
+        return 0, 0, "too short to tell"
     middle = (known[0]["hour"] + known[-1]["hour"]) / 2
     first = median(each[measure.name] for each in known if each["hour"] <= middle)
     second = median(each[measure.name] for each in known if each["hour"] >= middle)
-    return first, second, second <= max(first * TOLERANCE, first + measure.slack)
+
+    if measure.limit is not None:
+        peak = max(each[measure.name] for each in known)
+        return first, second, "bounded" if peak <= measure.limit else "grows"
+    is_flat = second <= max(first * TOLERANCE, first + measure.slack)
+    return first, second, "flat" if is_flat else "grows"
 
 
 def plot(samples: Sequence[Sample], title: str, path: Path) -> None:
@@ -191,6 +202,7 @@ def plot(samples: Sequence[Sample], title: str, path: Path) -> None:
         axis.set_title(measure.label, fontsize=9)
         axis.set_ylim(bottom=0)
         axis.tick_params(labelsize=8)
+    path.parent.mkdir(parents=True, exist_ok=True)
     figure.savefig(path, dpi=70)
     plt.close(figure)
 

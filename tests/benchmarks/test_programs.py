@@ -49,16 +49,22 @@ def test_samples_are_plotted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("values", "flat"),
+    ("values", "trend"),
     [
-        pytest.param([10, 11, 9, 10, 11, 9], True, id="noise"),
-        pytest.param([10, 10, 10, 11.5, 11.9, 11.8], True, id="a fifth more"),
-        pytest.param([10, 10, 10, 13, 13, 13], False, id="a third more"),
-        pytest.param([0.1, 0.1, 0.1, 1.0, 1.0, 1.0], True, id="little, and within the slack"),
-        pytest.param([10, 20], None, id="too few"),
+        pytest.param([10, 11, 9, 10, 11, 9], "flat", id="noise"),
+        pytest.param([10, 10, 10, 11.5, 11.9, 11.8], "flat", id="a fifth more"),
+        pytest.param([10, 10, 10, 13, 13, 13], "grows", id="a third more"),
+        pytest.param([0.1, 0.1, 0.1, 1.0, 1.0, 1.0], "flat", id="little, and within the slack"),
+        pytest.param([10, 20], "too short to tell", id="too few"),
     ],
 )
-def test_flat_is_a_second_half_like_the_first(values: list[float], flat: bool | None) -> None:  # noqa: FBT001
+def test_flat_is_a_second_half_like_the_first(values: list[float], trend: str) -> None:
     warm = [{"hour": float(hour), "x": 1_000.0} for hour in range(10)]
     samples = [*warm, *({"hour": 10.0 + place, "x": x} for place, x in enumerate(values))]
-    assert judge(samples, Measure("x", "x", slack=1.0, since=10))[-1] is flat
+    assert judge(samples, Measure("x", "x", slack=1.0, since=10))[-1] == trend
+
+
+@pytest.mark.parametrize(("peak", "trend"), [(100, "bounded"), (101, "grows")])
+def test_a_sawtooth_is_judged_by_its_peak(peak: float, trend: str) -> None:
+    samples = [{"hour": float(hour), "x": x} for hour, x in enumerate([10, 40, 70, peak, 10])]
+    assert judge(samples, Measure("x", "x", since=0, limit=100))[-1] == trend
