@@ -12,6 +12,7 @@ import pytest
 from contracts.columns import KINDS
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import ContractBook, load_contract
+from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
 from pipeline.decode.decoder import Decoder
 from pipeline.settings import Settings
@@ -51,21 +52,27 @@ def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> 
     rehearse(Terminal(tmp_path), exchanges("", page))
 
 
+def test_the_import_and_the_query_print_what_the_readme_shows(tmp_path: Path) -> None:
+    rehearse(Terminal(tmp_path), [*exchanges("Your own data"), *exchanges("How it works")])
+
+
 # the client
 
 
 @pytest.mark.embedded
 def test_the_client_example_publishes_valid_events(tmp_path: Path, settings_for: Callable[..., Settings]) -> None:
-    """It publishes one event of each kind, to the default topics."""
+    """It publishes each kind of event to the default topics, and the measurements of its call."""
     names = {f"{kind}s_topic": f"{kind}s" for kind in KINDS}
     [script] = blocks("Use it", "python")
-    with embedded_broker() as bootstrap:
+    with embedded_broker() as bootstrap, model_server({}) as model_url:
         terminal = Terminal(tmp_path, replaced={"localhost:9092": bootstrap})
         topics = Topics(settings_for(bootstrap, **names))
         text = script.text.replace("localhost:9092", bootstrap)
-        (tmp_path / "service.py").write_text(f"{text}\nprint(evidence.close(60), evidence.counts().acknowledged)\n")
-        assert terminal.type("python service.py") == "0 3\n"
-        records = topics.read(3)
+        setup = f"from openai import OpenAI\nopenai = OpenAI(base_url={model_url!r}, api_key='none')\nmessages = []"
+        report = "print(evidence.close(60), evidence.counts().acknowledged)"
+        (tmp_path / "service.py").write_text(f"{setup}\n{text}\n{report}\n")
+        assert terminal.type("python service.py") == "0 4\n"
+        records = topics.read(4)
     flag = load_contract((ROOT / "examples" / "support_answer_model_route.yaml").read_text(), "example")
     decoder = Decoder(ContractBook([flag]), max_value_bytes=1 << 20, max_future_us=0)
     now = time.time_ns() // 1_000

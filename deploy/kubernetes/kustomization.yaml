@@ -16,4 +16,4 @@ configMapGenerator:
 images:
   - name: evidence-pipeline
     newName: registry.example.com/evidence-pipeline
-    newTag: 0.1.0
+    newTag: 0.2.0
