@@ -83,8 +83,7 @@ def _known(flag: str) -> "tuple[Contract, Figures]":
                 f"neither {settings.flags} nor the lake has the flag {flag}; see EVIDENCE_FLAGS and EVIDENCE_LAKE"
             ) from None
         return contract, Figures({}, {}, None)
-    in_lake = load_contract(observed.contract, f"{flag}.yaml")
-    return contract or in_lake, figures_of(observed, in_lake.control)
+    return contract or load_contract(observed.contract, f"{flag}.yaml"), figures_of(observed)
 
 
 def _change(text: str) -> Margin:
@@ -128,7 +127,7 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
     from readout.terminal import framed  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
-    rate = f", {found.units_a_day:,.0f} a day" if found.units_a_day else ""
+    rate = f", {found.units_a_day:,.0f} per day" if found.units_a_day else ""
     table = framed("", "control", "change", units, "days", *(["shown today"] if found.units else []))
     for metric in found.metrics:
         table.add_row(
@@ -142,11 +141,13 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
         )
     lines = []
     if found.slowest:
-        lines.append(f"{label(found.slowest)} takes longest. To wait for it, set minimumUnits: {found.minimum_units}")
+        lines.append(
+            f"{label(found.slowest)} takes longest. To wait for all metrics, set minimumUnits: {found.minimum_units}"
+        )
     if unknown := [label(metric.name).lower() for metric in found.metrics if metric.control is None]:
         lines.append(f"Unknown in control: {listed(unknown)}. Add --baseline; quantiles need the figures of a lake.")
     if never := [label(each.name).lower() for each in found.metrics if each.control is not None and not each.units]:
-        lines.append(f"No test gets large enough for {listed(never)}: choose another change, such as one in points.")
+        lines.append(f"No test gets enough new units for {listed(never)}: choose a larger change, or one in points.")
     if not found.units_a_day:
         lines.append("For the number of days, add --units-a-day.")
     head = Text.assemble((found.flag_key, "bold"), f"  {found.units:,} {units} so far{rate}\n")
@@ -158,5 +159,5 @@ def _amount(metric: "PlannedMetric", change: float | None) -> str:
     if change is None:
         return "–"
     if metric.change.is_relative:
-        return f"{change * 100:.3g} %"
+        return f"{change * 100:.3g}%"
     return f"{change * 100:.3g} points" if metric.kind == "proportion" else f"{change:.3g}"

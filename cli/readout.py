@@ -1,46 +1,73 @@
 """The command `evidence readout`."""
 
 import sys
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
 
 from cli.console import JsonOption, say, write
+from contracts.errors import SettingsError
 from pipeline.settings import load
 
+if TYPE_CHECKING:
+    from readout.observed import Observed
 
-def readout(
+
+def readout(  # noqa: PLR0913, PLR0917 - options
     flag: Annotated[str, typer.Argument(help="The key of the flag.")],
+    experiment: Annotated[
+        str | None, typer.Option(metavar="KEY", help="Read an earlier experiment of the flag. Default: the newest.")
+    ] = None,
     as_json: JsonOption = False,
     html: Annotated[Path | None, typer.Option(metavar="FILE", help="Write the readout as a page.")] = None,
-    save: Annotated[Path | None, typer.Option(metavar="FILE", help="Keep what the readout was computed on.")] = None,
+    save: Annotated[Path | None, typer.Option(metavar="FILE", help="Save the statistics behind the readout.")] = None,
     saved: Annotated[
-        Path | None, typer.Option("--from", metavar="FILE", help="Compute it again on what --save kept.")
+        Path | None, typer.Option("--from", metavar="FILE", help="Compute it again from what --save wrote.")
     ] = None,
 ) -> None:
-    """Say whether to expand, continue, pause or roll back a variation, and on what evidence."""
-    from readout.lake import observe  # noqa: PLC0415
-    from readout.observed import Observed, read_saved, text_to_save  # noqa: PLC0415 - loads DuckDB
-    from readout.readout import readout as computed  # noqa: PLC0415
+    """Show the next step of a release, such as expand, continue, pause or roll back, and the evidence for it."""
+    from readout.readout import readout as compute  # noqa: PLC0415 - loads DuckDB
+    from readout.saved import text_to_save  # noqa: PLC0415
 
-    state = read_saved(saved, flag) if saved else None
-    observed = state if isinstance(state, Observed) else observe(load().lake, flag, datetime.now(UTC), state)
-    found = computed(observed)
+    if saved and experiment:
+        raise SettingsError("--from reads the experiment that was saved; leave out --experiment")
+    observed = _read_saved(flag, saved) if saved else _read_lake(flag, experiment)
+    result = compute(observed)
+
     if save is not None:
         write(save, text_to_save(observed))
     if html is not None:
         from readout.web.page import page  # noqa: PLC0415
 
-        write(html, page(found))
+        write(html, page(result))
     if as_json:
-        say(msgspec.json.encode(found).decode())
+        say(msgspec.json.encode(result).decode())
     else:
         from rich.console import Console  # noqa: PLC0415
 
         from readout.terminal import rendered  # noqa: PLC0415
 
         console = Console(width=None if sys.stdout.isatty() else 120)
-        console.print(rendered(found, console.width))
+        console.print(rendered(result, console.width))
+
+
+def _read_lake(flag: str, experiment: str | None) -> "Observed":
+    from operations.local_flag import local_flag_file  # noqa: PLC0415
+    from readout.lake import observe  # noqa: PLC0415
+
+    settings = load()
+    local = local_flag_file(settings.flags, settings.lake, flag)
+    observed = observe(settings.lake, flag, datetime.now(UTC), experiment=experiment, newer=local.newer)
+    return replace(observed, notes=[local.note, *observed.notes]) if local.note else observed
+
+
+def _read_saved(flag: str, file: Path) -> "Observed":
+    from readout.lake import observe_again  # noqa: PLC0415
+    from readout.saved import Checkpoints, read_saved  # noqa: PLC0415
+
+    saved = read_saved(file, flag)
+    return observe_again(load().lake, saved) if isinstance(saved, Checkpoints) else saved

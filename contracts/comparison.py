@@ -24,7 +24,7 @@ class Arm:
     """The statistics of one metric in one variation."""
 
     count: int
-    """Units that have a value."""
+    """Units that have a value; for weighted units, the effective sample size."""
     value: float
     """Their mean, their quantile, or the ratio of two means."""
     variance: float
@@ -32,12 +32,13 @@ class Arm:
 
 
 def half_width(control: Arm, treatment: Arm, tuned_to: int, alpha: float, rare: float = 0.0) -> float:
-    """Return by how much the difference of two arms may be wrong, at any look; `uncertainty` explains the arguments."""
-    return math.sqrt(sum(uncertainty(control, treatment, tuned_to, alpha, rare)))
+    """Return by how much the difference of two arms may be wrong, at any look; `uncertainty` explains `rare`."""
+    errors = boundary(control.count + treatment.count, tuned_to, alpha)
+    return math.sqrt(sum(uncertainty(control, treatment, errors, rare)))
 
 
-def uncertainty(control: Arm, treatment: Arm, tuned_to: int, alpha: float, rare: float = 0.0) -> tuple[float, float]:
-    """Return the squares of how far each arm may be off, at any look. Each needs two units.
+def uncertainty(control: Arm, treatment: Arm, errors: float, rare: float = 0.0) -> tuple[float, float]:
+    """Return the squares of how far each arm may be off, by so many standard `errors`. Each needs two units.
 
     The larger of two standard errors counts, the one with a variance for each arm and the one with a common variance:
     with 5 % of the units in an arm, the first alone raises false alarms in up to 58 % of healthy experiments.
@@ -56,7 +57,7 @@ def uncertainty(control: Arm, treatment: Arm, tuned_to: int, alpha: float, rare:
         (common / control.count, common / treatment.count),
         key=sum,
     )
-    width = boundary(count, tuned_to, alpha) ** 2
+    width = errors**2
     unseen = width / 3 * (rare / min(control.count, treatment.count)) ** 2
     return width * (one + unseen / 2), width * (other + unseen / 2)
 
@@ -98,14 +99,16 @@ def quantile_arm(values: "npt.NDArray[np.float64]", quantile: float) -> Arm:
     return Arm(len(values), float(value), len(values) * standard_error**2)
 
 
-def ratio_arm(numerator: Arm, denominator: Arm, covariance: float) -> Arm | None:
-    """Return the arm of a ratio of two means over the same units, such as cost per solved ticket; None for no ratio.
+def weighted_quantile(
+    values: "npt.NDArray[np.float64]", weights: "npt.NDArray[np.float64]", quantiles: "npt.NDArray[np.float64]"
+) -> "npt.NDArray[np.float64]":
+    """Return quantiles of weighted values. With equal weights they are interpolated, as by SQL's `quantile_cont`."""
+    if weights.min() == weights.max():
+        places = quantiles * (len(values) - 1)
+        below = np.floor(places).astype(int)
+        ordered = np.sort(values)
+        return np.asarray(ordered[below] + (places - below) * (ordered[np.ceil(places).astype(int)] - ordered[below]))
 
-    `covariance` is that of both values of one unit. The delta method: Deng, Knoblich and Lu, "Applying the delta method
-    in metric analytics", arXiv 1803.06336. With customers as units, it also compares means over their conversations.
-    """
-    if not denominator.value:
-        return None
-    ratio = numerator.value / denominator.value
-    squares = numerator.variance - 2 * ratio * covariance + ratio**2 * denominator.variance
-    return Arm(numerator.count, ratio, max(squares, 0.0) / denominator.value**2)
+    order = np.argsort(values)
+    weight_so_far = np.cumsum(weights[order])
+    return np.asarray(values[order[np.searchsorted(weight_so_far, quantiles * weight_so_far[-1] * (1 - 1e-12))]])

@@ -29,6 +29,10 @@ class UnknownFlag(EvidenceError):
     """The lake has no such flag."""
 
 
+class UnknownExperiment(EvidenceError):
+    """A flag has never had an experiment with this key."""
+
+
 class UnknownUnit(EvidenceError):
     """The lake has no record of such a unit."""
 

@@ -197,6 +197,12 @@ class Contract:
         return (self.experiment.owner if self.experiment else None) or self.flag.owner
 
     @property
+    def allocation(self) -> Mapping[str, float]:
+        """The declared share of each variation that has one; empty if the file declares no split."""
+        shares = (self.experiment.allocation if self.experiment else None) or {}
+        return {name: share for name, share in shares.items() if share}
+
+    @property
     def rollback_rules(self) -> Mapping[str, RollbackRule]:
         return self.experiment.rollback_when if self.experiment else {}
 

@@ -103,6 +103,11 @@ def to_datetime(microseconds: int) -> datetime:
     return _EPOCH + timedelta(microseconds=max(0, min(microseconds, LATEST)))
 
 
+def to_microseconds(time: datetime) -> int:
+    """Return a time with a zone as microseconds since the epoch."""
+    return (time - _EPOCH) // timedelta(microseconds=1)
+
+
 def format_time(microseconds: int, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
     """Return the time as RFC 3339 in UTC, truncated; times before 1970 and after 9999 become the nearest within."""
     return to_datetime(microseconds).isoformat(timespec=timespec).replace("+00:00", "Z")

@@ -1,210 +1,253 @@
-"""Interprets the figures: a verdict for each metric, checks of the evidence, and a proposal with its reasons."""
+"""Answers the question of the current state for one candidate: the next step, and its reasons."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, get_args
+from datetime import timedelta
+from typing import Final, NamedTuple, get_args
 
-from contracts.comparison import units_needed
-from contracts.flags import Contract, Metric, Ratio
-from contracts.margins import DEFAULT_MARGIN, Margin
-from readout.observed import INCIDENTS, MANY, Observed, Sample
-from readout.result import CheckRow, Grade, Proposal, ReasonRow, Rule, Verdict
-from readout.statistics import SPLIT_LEVEL, Effect, differ, effect_of, split_p_value, uneven
+from msgspec import structs
 
-_TOLERATED: Final = 0.01
-"""Share of units that one variation may lose and another not."""
+from contracts.flag_files import State
+from readout.assessment import NIGHTLY, Assessment
+from readout.format import ahead, change, day, plain, shortlist, unit_name
+from readout.observed import MANY
+from readout.proofs.assignment import prove_assignment
+from readout.proofs.control import prove_control
+from readout.proofs.evidence import prove_evidence
+from readout.proofs.execution import prove_execution
+from readout.proofs.proof import Objection, Proof
+from readout.result import MetricRow, NextStep, Proposal, ReasonRow, Rule, Verdict
 
-_UNUSUAL: Final = 3.0
-"""Standard deviations by which units without a value may differ from the others."""
+QUESTIONS: Final[Mapping[State | None, str]] = {
+    None: "Has the experiment begun?",
+    "offline": "What is known so far?",
+    "internal": "Does the route run, and does every metric receive values?",
+    "canary": "Is the canary healthy, and how much harm could still be hiding?",
+    "ab": "Does the candidate improve the primary metric?",
+    "decision": "What is the result?",
+    "cleanup": "Does anything still run a losing route?",
+}
 
-_MOST_KNOWN: Final = 0.98
-"""Above this share of units with a value, those without one are no sign of a fault."""
+PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
+    "expand": "expand",
+    "make_default": "expand",
+    "continue": "continue",
+    "exclude_segment": "pause",
+    "pause": "pause",
+    "roll_back": "roll_back",
+}
+"""What programs act on. The other steps have no proposal."""
 
-INCOMPARABLE: Final[Sequence[Rule]] = ("split", "accounted")
-"""Checks without which nothing can be compared."""
+_INTERNAL_UNITS: Final = 20
+_CANARY_TIME: Final = timedelta(days=1)
 
-BROKEN: Final[Sequence[Rule]] = (*INCOMPARABLE, "refused")
-"""Checks without which the evidence carries no decision."""
+_HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
+"""What shows harm without a comparison."""
 
-
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    """One metric of one variation against control."""
-
-    effect: Effect | None
-    """None where either side has fewer than two values."""
-    verdict: Verdict
-    margin: Margin
-    """How much worse the metric may be. In its own unit if control is too close to 0 for a share of it."""
-    loss: float | None
-    """How much worse it could still be, in the unit of `margin`; below 0 if it is better even then."""
-
-
-def comparison_of(  # noqa: PLR0913 - each by name
-    control: Sample,
-    treatment: Sample,
-    metric: Metric | Ratio,
-    *,
-    tuned_to: int,
-    alpha: float,
-    alpha_of_loss: float | None = None,
-    may_win: bool,
-) -> Comparison:
-    """Compare a variation with control.
-
-    `alpha_of_loss` is the chance that the metric is worse than the bad end of its interval, by default half of `alpha`.
-
-    The verdict is "worse" as soon as the interval shows harm, but a variation wins only if it `may_win`.
-    Without a margin in the flag file, any harm is too much. If one variation has fewer units with a value, a verdict
-    must hold even if the others were unusual, and there is none if they could hide half of the margin.
-    """
-    missing, allowed = _missing(metric, control, treatment, alpha), metric.margin or DEFAULT_MARGIN
-    one, other = control.arm, treatment.arm
-    if one is None or other is None or min(one.count, other.count) < 2:  # noqa: PLR2004 - there is no variance
-        return Comparison(None, "unfit" if missing > _TOLERATED else "too_few", allowed, None)
-    is_proportion, is_gain = metric.kind == "proportion", metric.goal == "increase"
-    rare = 1.0 if is_proportion else max(_rare(control), _rare(treatment))
-    effect = effect_of(one, other, tuned_to, alpha, rare)
-    sure_gain = effect.low if is_gain else -effect.high
-    if alpha_of_loss is not None:
-        wider = effect_of(one, other, tuned_to, 2 * alpha_of_loss, rare)
-        bad_ends = ("low", "relative_low") if is_gain else ("high", "relative_high")
-        effect = replace(effect, **{end: getattr(wider, end) for end in bad_ends})
-    low, high, scale = effect.low, effect.high, 1.0
-    if allowed.is_relative and effect.relative_low is not None and effect.relative_high is not None:
-        low, high, scale = effect.relative_low, effect.relative_high, abs(one.value)
-    elif allowed.is_relative:
-        allowed = Margin(allowed.amount * abs(one.value), is_relative=False)
-    gain, most = (low, high) if is_gain else (-high, -low)
-    hidden = missing * (1.0 if is_proportion else _UNUSUAL * max(one.variance, other.variance) ** 0.5) / scale
-    verdict: Verdict = "open"
-    has_enough = min(one.count, other.count) >= units_needed(metric.kind)
-    if has_enough and most + hidden < (-allowed.amount if metric.margin else 0):
-        verdict = "worse"
-    elif missing > _TOLERATED or hidden > allowed.amount / 2:
-        verdict = "unfit"
-    elif not has_enough or not may_win:
-        verdict = "too_few"
-    elif sure_gain > hidden * scale:
-        verdict = "better"
-    elif gain > hidden - allowed.amount and low < high:  # else all values are 0, and nobody knows what others may be
-        verdict = "as_good"
-    return Comparison(effect, verdict, allowed, hidden - gain)
+_HIDES_HARM: Final[Sequence[Rule]] = ("accounted", "refused", "balance")
+"""With these broken, even a worse primary metric may be an artefact."""
 
 
-def verdict_on(  # noqa: PLR0913 - each by name
-    metric: Metric | Ratio, found: Comparison, control: Sample, treatment: Sample, *, units: int, has_stopped: bool
-) -> Verdict:
-    """Return the verdict of a comparison, unless values are missing in all variations alike, which it does not show.
+class Advice(NamedTuple):
+    """What to do with a candidate."""
 
-    That is so if values `has_stopped` to come, if there is none for so many `units` that this is no chance, and if each
-    is a yes while many units have none, as if a service left out `false`.
-    """
-    arms = [each.arm for each in (control, treatment) if each.arm]
-    only_yes = metric.kind == "proportion" and all(arm.value == 1 for arm in arms)
-    lacks_some = only_yes and min(control.known, treatment.known) < _MOST_KNOWN if arms else units >= MANY
-    return "unfit" if (has_stopped or lacks_some) and found.verdict != "worse" else found.verdict
+    step: NextStep | None
+    reasons: Sequence[ReasonRow]
 
 
-def checks(contract: Contract, observed: Observed, units: Mapping[str, int]) -> Iterator[CheckRow]:
-    """Yield the checks that a test splits its traffic as planned, and that variations lose and mix up units alike.
+def prove(assessment: Assessment) -> list[Proof]:
+    """Return the four proofs. Employees are not a random sample, so their traffic breaks none by a comparison."""
+    proofs = [each(assessment) for each in (prove_assignment, prove_execution, prove_evidence, prove_control)]
+    if assessment.observed.phase != "internal":
+        return proofs
 
-    `units` are those of the variations in the test.
-    """
-    whole = sum(units.values()) or 1
-    yield CheckRow("split", _is_split(contract, units), units, {name: count / whole for name, count in units.items()})
-    marks = {name: observed.marks[mark] for name, mark in {"answered": "answered", **INCIDENTS}.items()}
-    for name, found in {**marks, "refused": observed.refused}.items():
-        counts = {variation: found.get(variation, 0) for variation in units}
-        rates = {variation: count / (units[variation] or 1) for variation, count in counts.items()}
-        differs = refused_unequally if name == "refused" else differ  # a unit has any number of records
-        is_fine = not differs([*counts.values()], [*units.values()])
-        yield CheckRow(name, is_fine, counts, rates)
-    yield CheckRow("accounted", observed.unaccounted == 0, {}, {})
+    def soften(objection: Objection) -> Objection:
+        return replace(objection, breaks=objection.breaks and objection.rule in _HARM_ANYWHERE)
+
+    return [replace(proof, objections=[*map(soften, proof.objections)]) for proof in proofs]
 
 
-def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
-    """Return whether variations differ in refused records, beyond chance and by enough to matter."""
-    rates = [count / of for count, of in zip(records, units, strict=True) if of]
-    return bool(rates) and max(rates) - min(rates) > _TOLERATED and uneven(records, units)
+def advise(assessment: Assessment, proofs: Sequence[Proof], state: State | None) -> Advice:
+    """Return the next step. Harm comes first in every state, unless the candidate is already out of use for good."""
+    case = _Case(assessment, proofs)
+    is_decided = state in {"decision", "cleanup"} or assessment.observed.is_superseded
+    harm = case.harm()
+    if harm and (not is_decided or (assessment.trial.calls.is_running.candidate and case.is_current)):
+        return harm
+
+    if state == "cleanup" and case.is_current and any(assessment.trial.calls.is_quiet):
+        return case.after_cleanup()
+    if harm:
+        return Advice("keep_control", harm.reasons)
+    if assessment.observed.phase == "ab":
+        return case.after_test(state, is_decided=is_decided)
+    return case.before_test(state, is_decided=is_decided)
 
 
-def graded(faults: Collection[str]) -> Grade:
-    """Grade the evidence by the checks that found a fault: blocked if nothing can be compared."""
-    if {*INCOMPARABLE} & {*faults}:
-        return "blocked"
-    return "contaminated" if faults else "clean"
+def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
+    """Return the step that a flag with several candidates shows first."""
+    return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
 
 
-def proposed(
-    variation: str,
-    metrics: Sequence[Metric | Ratio],
-    verdicts: Mapping[str, Verdict],
-    broken: Collection[Rule] = (),
-    held_back: Collection[Rule] = (),
-) -> tuple[Proposal, list[ReasonRow]]:
-    """Return what to do with a variation, and why; for `continue`, what keeps it from being expanded.
+@dataclass(frozen=True)
+class _Case:
+    """All that is known of a candidate."""
 
-    `broken` has the faults of `BROKEN` checks, and `rollback_rule` if one fired. `held_back` is what the flag file
-    wants first, `minimum_units` or `minimum_days`; harm does not wait.
-    """
+    assessment: Assessment
+    proofs: Sequence[Proof]
 
-    def because(names: Collection[str], *only: Verdict) -> list[ReasonRow]:
-        return [ReasonRow(variation, verdicts[name], name) for name in names if not only or verdicts[name] in only]
+    @property
+    def is_current(self) -> bool:
+        return not self.assessment.observed.is_superseded
 
-    primary = next((metric for metric in metrics if metric.role == "primary"), None)
-    guardrails = [metric.name for metric in metrics if metric.role == "guardrail"]
-    faults = [ReasonRow(variation, rule, None) for rule in broken]
-    if primary and verdicts[primary.name] == "worse" and not {*BROKEN} & {*broken}:
-        return "roll_back", [*because([primary.name]), *faults]
-    faults += because([metric.name for metric in metrics if metric.role != "other"], "unfit")
-    faults += because(guardrails, "worse")
-    if faults:
-        return "pause", faults
-    if primary is None:
-        return "continue", [ReasonRow(variation, "no_primary_metric", None)]
-    gains = because([metric.name for metric in metrics], "better")
-    is_fine = verdicts[primary.name] == "better" or (
-        verdicts[primary.name] == "as_good" and primary.margin is not None and bool(gains)
-    )
-    waits = [] if is_fine else because([primary.name])
-    waits += because(guardrails, "open", "too_few")
-    waits += [ReasonRow(variation, rule, None) for rule in held_back]
-    return ("continue", waits) if waits else ("expand", [*because([primary.name], "as_good"), *gains])
+    def harm(self) -> Advice | None:
+        """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
+        broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
+        worse = [row for row in self._deciding if row.verdict == "worse"]
+        reasons = [*self._by_objections(broken), *self._by_verdicts(worse)]
 
+        is_sound = not any(objection.rule in _HIDES_HARM for objection in broken)
+        if is_sound and any(row.role == "primary" for row in worse):
+            return Advice("roll_back", [*self._by_verdicts(worse), *self._by_objections(broken)])
+        if broken and not worse and all(objection.rule == "segment" for objection in broken):
+            return Advice("exclude_segment", reasons)
+        return Advice("pause", reasons) if reasons else None
 
-def most_cautious(proposals: Collection[Proposal]) -> Proposal:
-    """Return the proposal for a flag with several variations besides control."""
-    return max(proposals, key=get_args(Proposal).index)
+    def before_test(self, state: State | None, *, is_decided: bool) -> Advice:
+        if state == "offline" and not is_decided:
+            return Advice(None, [])
+        if is_decided or not self.assessment.trial.calls.is_running.candidate:
+            return Advice("keep_control", [self.because("ended", "The rollout ended before the test began.")])
+        return self.after_internal() if state == "internal" else self.after_canary()
 
+    def after_internal(self) -> Advice:
+        waits = [*self._unshown("execution", "evidence", "control"), *self._too_few(_INTERNAL_UNITS)]
+        if waits:
+            return Advice("continue", waits)
+        return Advice("start_canary", [self.because("canary", "Its route runs, and every metric receives values.")])
 
-def _is_split(contract: Contract, units: Mapping[str, int]) -> bool:
-    """Return whether each variation has the share of the traffic that the flag file gives it."""
-    shares = (contract.experiment.allocation if contract.experiment else None) or {}
-    allotted = [name for name in units if shares.get(name)]
-    whole = sum(shares[name] for name in allotted)
-    intended = [shares[name] / whole for name in allotted]
-    return not allotted or split_p_value([units[name] for name in allotted], intended) >= SPLIT_LEVEL
+    def after_canary(self) -> Advice:
+        assessment = self.assessment
+        waits = [*self._unshown("execution", "evidence", "control"), *self._too_few(MANY)]
+        if not assessment.is_concurrent:
+            waits += self._unshown("assignment")
 
+        first, last = assessment.observed.first, assessment.observed.last
+        if first and last and last - first < _CANARY_TIME * 0.9:
+            waits.append(self.because("canary", "The canary has not seen a whole day of traffic yet."))
+        if suspects := [assessment.rows[each.name] for each in assessment.deciding if assessment.is_suspect(each)]:
+            names = shortlist([f"{plain(row.name)} ({change(row)})" for row in suspects])
+            waits.append(self.because("canary", f"It looks worse on {names}, though that may still be chance."))
 
-def _missing(metric: Metric | Ratio, control: Sample, treatment: Sample, alpha: float) -> float:
-    """Return by how much the shares of units with a value differ; 0 if that may be chance.
+        if waits:
+            return Advice("continue", waits)
+        return Advice("start_test", [self.because("canary", "The canary shows no harm.")])
 
-    A metric that takes absence for a value has one for each unit. It lacks them all, 1, if no event came from one
-    variation while the other has too many for that to be chance.
-    """
-    samples = control, treatment
-    units = [sample.units for sample in samples]
-    if isinstance(metric, Metric) and metric.missing is not None:
-        read = [sample.read for sample in samples]
-        return float(not min(read) and uneven(read, units, alpha))
-    counts = [sample.arm.count if sample.arm else 0 for sample in samples]
-    return abs(control.known - treatment.known) if differ(counts, units, alpha) else 0.0
+    def after_test(self, state: State | None, *, is_decided: bool) -> Advice:
+        is_running = self.assessment.trial.calls.is_running
+        waits = [*self._unshown("assignment", "execution", "evidence", "control"), *self._metric_waits()]
+        reasons = waits or self._gains()
+        if state == "cleanup" and self.is_current:
+            both = " and ".join(self.assessment.names)
+            reasons = [self.because("still_runs", f"Both {both} have had calls in the last day."), *reasons]
 
+        if state == "offline" and not is_decided:
+            return Advice(None, reasons)
+        if not waits:
+            return Advice("make_default" if is_decided or not is_running.control else "expand", reasons)
 
-def _rare(sample: Sample) -> float:
-    """Return what a single unit may add that most do not have: the usual size of what was read."""
-    arm = sample.arm
-    if arm is None or not sample.read:
-        return 0.0
-    return (arm.variance * arm.count / sample.read) ** 0.5 or abs(arm.value)
+        ending = self._ending(is_decided=is_decided)
+        if ending is None:
+            return Advice("continue", reasons)
+        if self._awaits_values():
+            text = f"{ending} The metric windows of its last units have not ended yet."
+            return Advice("continue", [self.because("ended", text), *reasons])
+        return Advice("keep_control", [self.because("ended", ending), *reasons])
+
+    def after_cleanup(self) -> Advice:
+        names, is_quiet = self.assessment.names, self.assessment.trial.calls.is_quiet
+        unused = names.candidate if is_quiet.candidate else names.control
+        text = f"Nothing has run {unused} for over a day, so its route can be removed."
+        results = [row for row in self._deciding if row.verdict in {"better", "worse"}]
+        return Advice("remove_route", [self.because("ended", text), *self._by_verdicts(results)])
+
+    def because(self, rule: Rule, text: str) -> ReasonRow:
+        return ReasonRow(self.assessment.names.candidate, rule, None, text)
+
+    @property
+    def _deciding(self) -> list[MetricRow]:
+        return [row for row in self.assessment.rows.values() if row.role != "other"]
+
+    def _gains(self) -> list[ReasonRow]:
+        rows = self.assessment.rows.values()
+        as_good = [row for row in rows if row.role == "primary" and row.verdict == "as_good"]
+        return self._by_verdicts([*as_good, *(row for row in rows if row.verdict == "better")])
+
+    def _metric_waits(self) -> Iterator[ReasonRow]:
+        """Yield what keeps the metrics from naming a winner."""
+        assessment, primary = self.assessment, self.assessment.primary
+        if primary is None:
+            yield self.because("no_primary_metric", "The flag file has no primaryMetric, so nothing decides.")
+            return
+
+        # As good is enough if something else is better; a primary metric is only as good within its own margin.
+        has_gain = any(row.verdict == "better" for row in assessment.rows.values())
+        good: Sequence[Verdict] = ("better", "as_good")
+        if primary.verdict not in good or not has_gain:
+            yield from self._by_verdicts([primary])
+        yield from self._by_verdicts(row for row in self._deciding if row is not primary and row.verdict not in good)
+
+        if lack := assessment.needed:
+            units = f"{lack.units:,} of the {lack.minimum:,} {unit_name(assessment.contract.assignment_unit)}"
+            text = f"It is too early to tell: {lack.variation} has {units} that the flag file asks for"
+            if lack.ready_at and all(assessment.trial.calls.is_running):
+                text += f", and will have them around {ahead(lack.ready_at, assessment.observed.as_of)}"
+            yield self.because("minimum_units", f"{text}.")
+        if assessment.runs_until:
+            days = assessment.trial.metrics[primary.name].days
+            text = f"The primary metric is known for {days:.1f} days of entry; minimumDays is reached around"
+            yield self.because("minimum_days", f"{text} {day(assessment.runs_until)}.")
+
+    def _ending(self, *, is_decided: bool) -> str | None:
+        """Say why no new unit can change the result; None if one can."""
+        assessment = self.assessment
+        primary = assessment.primary
+        if is_decided:
+            return "The test has ended."
+        for name, is_running in zip(assessment.names, assessment.trial.calls.is_running, strict=True):
+            if not is_running:
+                return f"{name} gets no traffic any more, so no new unit can count."
+        if primary and primary.is_final and primary.verdict == "open":
+            return "The final analysis at the decision date is done."
+        return None
+
+    def _awaits_values(self) -> bool:
+        """Return whether units that have entered will still get values."""
+        assessment = self.assessment
+        last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
+        for row in self._deciding if last and not (assessment.primary and assessment.primary.is_final) else ():
+            coverage = assessment.trial.metrics[row.name].coverage
+            is_due_soon = last and assessment.observed.as_of < last + timedelta(seconds=row.window) + NIGHTLY
+            if is_due_soon and (coverage.pending_units or coverage.has_tail):
+                return True
+        return False
+
+    def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
+        assessment = self.assessment
+        units = assessment.observed.units[assessment.names.candidate]
+        if units < minimum:
+            name = unit_name(assessment.contract.assignment_unit)
+            yield self.because("canary", f"{assessment.names.candidate} has {units} of the {minimum} {name} it needs.")
+
+    def _unshown(self, *names: str) -> list[ReasonRow]:
+        return self._by_objections(each for proof in self.proofs if proof.name in names for each in proof.objections)
+
+    def _by_objections(self, objections: Iterable[Objection]) -> list[ReasonRow]:
+        reasons = []
+        for objection in objections:
+            reason = self.because(objection.rule, objection.text)
+            reasons += [structs.replace(reason, metric=metric) for metric in objection.metrics] or [reason]
+        return reasons
+
+    def _by_verdicts(self, rows: Iterable[MetricRow]) -> list[ReasonRow]:
+        return [ReasonRow(row.variation, row.verdict, row.name) for row in rows]

@@ -9,6 +9,7 @@ from readout.result import EffectRow
 
 _SMALL: Final = 1e-2
 _THOUSAND: Final = 1_000
+_MOST: Final = 3  # names in a sentence
 _FAR: Final = timedelta(days=180)
 
 
@@ -34,23 +35,23 @@ def unit_name(unit: str | None) -> str:
 
 
 def amount(value: float | None, kind: str) -> str:
-    """Return a metric's value; proportions in per cent."""
+    """Return a metric's value; proportions in percent."""
     if value is None:
         return "–"
     if kind == "proportion":
-        return f"{value * 100:.{2 if 0 < value < _SMALL else 1}f} %"
+        return f"{value * 100:.{2 if 0 < value < _SMALL else 1}f}%"
     if abs(value) >= _THOUSAND:
         return f"{value:,.0f}".replace("-", "−")
     return (f"{value:.3g}" if abs(value) >= _SMALL or value == 0 else f"{value:.2g}").replace("-", "−")
 
 
 def share(value: float) -> str:
-    """Return a share of units in per cent, with a digit where it is small."""
-    return f"{value * 100:.1f} %" if 0 < value < _SMALL else f"{value * 100:.0f} %"
+    """Return a share of units in percent, with a digit where it is small."""
+    return f"{value * 100:.1f}%" if 0 < value < 10 * _SMALL and round(value * 1000) % 10 else f"{value * 100:.0f}%"
 
 
 def change(row: EffectRow) -> str:
-    """Return an effect: in points for proportions, in per cent of control, or in the metric's unit if control is 0."""
+    """Return an effect: in points for proportions, in percent of control, or in the metric's unit if control is 0."""
     (value, *_), written, unit = _as_read(row)
     return "–" if value is None else written(value) + unit
 
@@ -67,7 +68,7 @@ def _as_read(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], 
     if row.kind == "proportion":
         return absolute, lambda value: _signed(value * 100, 1), " points"
     if row.relative is not None:
-        return (row.relative, row.relative_low, row.relative_high), lambda value: _signed(value * 100, 0), " %"
+        return (row.relative, row.relative_low, row.relative_high), lambda value: _signed(value * 100, 0), "%"
     return absolute, lambda value: _sign(value) + amount(abs(value), row.kind), ""
 
 
@@ -92,6 +93,17 @@ def duration(seconds: float) -> str:
         if seconds >= length:
             return f"{seconds / length:g} {unit}{'' if seconds == length else 's'}"
     return f"{seconds:g} seconds"
+
+
+def rounded(value: float) -> float:
+    """Return a number without the digits that vary with the order in which values are added up."""
+    return float(f"{value:.10g}")
+
+
+def shortlist(names: Sequence[str]) -> str:
+    """Return names as in a sentence, of a long list the first ones; nothing without any."""
+    shown = names if len(names) <= _MOST + 1 else [*names[:_MOST], f"{len(names) - _MOST} more"]
+    return listed(shown) if shown else ""
 
 
 def address_of(trace_id: str, pattern: str | None) -> str:

@@ -1,181 +1,232 @@
-"""Reads from the lake what a readout is computed from. `readout.population` has the part about units and metrics."""
+"""Reads from the lake what a readout is computed from. `sinks.population` selects the units."""
 
-from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime, timedelta
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, time
 from pathlib import Path
 from typing import Final
 
 import duckdb
+import numpy as np
 
-from contracts.flags import Metric, Ratio
-from contracts.times import to_datetime
-from readout.format import day, label, listed
-from readout.observed import INCIDENTS, LATELY, MANY, Checkpoints, Observed, SignalSeen, ordered
-from readout.population import Population
+from contracts.flags import Contract, Metric, Ratio
+from contracts.times import to_datetime, to_microseconds
+from readout.format import listed
+from readout.observed import INCIDENTS, MANY, Losses, Observed, SignalSeen, ordered
+from readout.observing import records, timeline
+from readout.observing.query import analyst_query
+from readout.observing.sources import attribute_names
+from readout.observing.trials import TrialReader, entry_span, units_per_day
+from readout.saved import Checkpoints
 from signals.signal import Signal
-from signals.store import SignalStore
-from sinks.query.flag_views import metric_columns, view_name
-from sinks.query.sql_text import quoted
-from sinks.query.unit_views import is_same_question
-from sinks.storage import open_storage
-from sinks.views import reading, unaccounted
-from sinks.warehouse.views import unmatched
+from signals.store import Review, SignalStore
+from sinks.committing.contract_store import Release, releases_of
+from sinks.population.entries import Group
+from sinks.population.history import History
+from sinks.population.population import PHASE, Population
+from sinks.population.traffic import ALWAYS
+from sinks.query.metrics import is_same_question
+from sinks.query.snapshot import longest_window_of
+from sinks.storage import location_of, open_storage
+from sinks.views import reading
+from sinks.warehouse.views import add_tables
 
-_DAY: Final = timedelta(days=1)
-
-_MEMORY: Final = "1200MB"
+_MEMORY: Final = "900MB"
 """What DuckDB may use before it spills to disk."""
 
-_LOST: Final = """
-    SELECT flag_key, variation, reason FROM refused WHERE flag_key IS NOT NULL AND reason <> 'rerouted'
-    UNION ALL
-    SELECT flag_key, variation, reason FROM unjoined WHERE reason IN ('late', 'no_exposure')
-"""
-"""A row is a record that became a dead letter and names a flag."""
+_MOST_ATTRIBUTES: Final = 8
+"""That form segments, if the flag file lists none."""
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """What a readout needs of the lake besides its tables."""
+
+    signals: Sequence[Signal] = ()
+    """Oldest first."""
+    reviews: Mapping[str, Review] = field(default_factory=dict)
+    releases: Sequence[Release] = ()
 
 
 def observe(
-    lake: str | Path,
-    flag_key: str,
-    now: datetime,
-    state: Checkpoints | None = None,
-    *,
-    experiment: str | None = None,  # noqa: ARG001
+    lake: str | Path, flag_key: str, now: datetime, *, experiment: str | None = None, newer: Contract | None = None
 ) -> Observed:
-    """Return what the lake knows of a flag's test; with a `state`, by the facts of then.
+    """Return what the lake knows of a flag's current experiment, or of an earlier one.
 
-    Raises UnknownFlag if the lake does not know the flag, and what `connect` raises.
+    `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and what `connect` raises.
     """
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
-        signals = SignalStore(open_storage(str(lake))).all(flag_key)
-        return observed_in(connection, signals, flag_key, now, state)
+        connection.execute(f"SET memory_limit = '{_MEMORY}'")
+        if newer:
+            tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
+            add_tables(connection, location_of(lake), tables)
+        history = History.read(connection, flag_key, experiment, newer)
+        return _observe(connection, history, _read_context(lake, flag_key), now)
 
-    with reading(lake, read, state.checkpoints if state else None, flag=flag_key, flag_views=False) as observed:
+    window = longest_window_of(newer) if newer else 0
+    with reading(lake, read, flag=flag_key, flag_views=False, longest_window=window) as observed:
         return observed
 
 
-def observed_in(
-    connection: duckdb.DuckDBPyConnection,
-    signals: Sequence[Signal],
-    flag_key: str,
-    now: datetime,
-    state: Checkpoints | None = None,
-) -> Observed:
-    """Return the same from a connection to the lake. `signals` are those of all flags, oldest first."""
-    connection.execute(f"SET memory_limit = '{_MEMORY}'")
-    now = state.as_of if state else now
-    population = Population.read(connection, flag_key, state)
-    metrics = ordered(population.contract)
-    first, last = population.span()
-    samples = {each.name: population.samples(each) for each in metrics}
-    trends = {each.name: population.trend(each, first, last) for each in metrics} if first and last else {}
-    unread = dict(population.unread)
-    for metric in metrics:
-        of = samples[metric.name].values()
-        is_silent = not any(each.read for each in of) and sum(each.units for each in of) >= MANY
-        if isinstance(metric, Metric) and metric.table and metric.name not in unread and is_silent:
-            unread[metric.name] = unmatched(connection, metric)
-    units_of_metrics = {each.unit for each in metrics}  # attributes that name a unit are no segments
-    return Observed(
-        flag_key=flag_key,
-        epoch=population.epoch,
+def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:
+    """Return what version 0.0.2 observed when it saved a readout: the facts of then, under the flag file of then."""
+
+    def read(connection: duckdb.DuckDBPyConnection) -> Observed:
+        # As if all events had been deleted, so that the facts stand in for them.
+        connection.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
+        history = History.read(connection, saved.flag_key).as_of(saved.contract_version)
+        observed = _observe(connection, history, _read_context(lake, saved.flag_key), saved.as_of)
+        losses = Losses(saved.refused, unaccounted=saved.unaccounted)
+        return replace(observed, epoch=saved.epoch, losses=losses, notes=(), deleted=())
+
+    with reading(lake, read, saved.checkpoints, flag=saved.flag_key, flag_views=False) as observed:
+        return observed
+
+
+def _read_context(lake: str | Path, flag_key: str) -> Context:
+    storage = open_storage(str(lake))
+    store = SignalStore(storage)
+    return Context(store.all(flag_key), store.reviews(flag_key), releases_of(storage, flag_key))
+
+
+def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: Context, now: datetime) -> Observed:
+    contract, now_us = history.contract, to_microseconds(now)
+    observed = Observed(
+        flag_key=contract.flag_key,
+        epoch=history.epoch,
         as_of=now.astimezone(UTC),
-        contract=population.contract.text,
-        chosen_later=_chosen_later(population, metrics),
-        units=population.counts(),
-        lately=population.counts(f"window_start >= '{last - LATELY}'::TIMESTAMPTZ") if last else {},
-        first=first,
-        last=last,
-        metrics=samples,
-        clean=population.samples(metrics[0], clean=True) if metrics else {},
-        trend={name: points for name, (points, _) in trends.items()},
-        stopped={name: since for name, (_, since) in trends.items() if since},
-        segments=[
-            segment
-            for name in population.attributes
-            if name not in units_of_metrics
-            for segment in population.segments(metrics[0], name)
+        contract=contract.text,
+        phase=history.phase_at(now_us),
+        signals=[*_signals(history, context, now_us)],
+        is_superseded=history.span.until != ALWAYS.until,
+        experiments=[*timeline.list_experiments(history)],
+    )
+    if contract.control is None or not contract.all_metrics:
+        return replace(observed, units=_count_units(connection, history))
+
+    population = Population(connection, history, observed.phase, contract.control, _attributes(connection, contract))
+    groups = population.groups()
+    entered = entry_span([*groups.values()])
+    losses, gaps = records.read_losses(population, entered)
+    observed = replace(
+        observed,
+        units={name: len(group) for name, group in groups.items()},
+        losses=losses,
+        timeline=timeline.read_timeline(population, now_us),
+    )
+    if entered is None:
+        return replace(observed, notes=[*records.whereabouts(population)])
+
+    final_at = _final_analysis_at(history, context.releases, entered.since)
+    return replace(
+        observed,
+        per_day={name: units_per_day(group, entered) for name, group in groups.items()},
+        first=to_datetime(entered.since),
+        last=to_datetime(entered.until - 1),
+        trials={name: TrialReader(population, name, final_at).read() for name in population.candidates},
+        marks={
+            mark: {name: int(np.count_nonzero(group[mark])) for name, group in groups.items()}
+            for mark in ("answered", *INCIDENTS.values())
+        },
+        chosen_later=_chosen_later(history, entered.since),
+        sql=analyst_query(history),
+        notes=[
+            *timeline.describe_restarts(population),
+            *timeline.describe_outages(history, entered),
+            *gaps,
+            *_absent_attributes(population, groups),
+            *records.describe_stand_ins(population, entered),
         ],
-        marks={mark: population.counts(mark) for mark in ("answered", *INCIDENTS.values())},
-        refused=state.refused if state else _refused(connection, flag_key),
-        unaccounted=state.unaccounted if state else unaccounted(connection),
-        signals=[*_seen(signals, flag_key, now)],
-        sql=_sql(population, metrics),
-        deleted=[*_deleted(population, first)],
-        unread={each.name: why for each in metrics for part in each.parts if (why := unread.get(part.name))},
+        deleted=[*records.describe_deleted(population, entered.since)],
     )
 
 
-def dead_letters(connection: duckdb.DuckDBPyConnection) -> dict[str, dict[str, int]]:
-    """Return the number of dead letters by flag and reason."""
-    letters: dict[str, dict[str, int]] = {}
-    query = f"SELECT flag_key, reason, count(*) FROM ({_LOST}) GROUP BY ALL ORDER BY ALL"  # noqa: S608 - our own query
-    for flag_key, reason, count in connection.sql(query).fetchall():
-        letters.setdefault(flag_key, {})[reason] = count
-    return letters
+def _count_units(connection: duckdb.DuckDBPyConnection, history: History) -> dict[str, int]:
+    """Return the units of a flag file that has nothing to compare."""
+    contract = history.contract
+    first = contract.control or next(iter(contract.variations))
+    entries = Population(connection, history, "ab", first).entries(0)
+    counts = {name: len(entries.group(name, PHASE)) for name in dict.fromkeys([first, *contract.variations])}
+    return {name: count for name, count in counts.items() if count or name == contract.control}
 
 
-def _refused(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[str, int]:
-    query = f"SELECT variation, count(*) FROM ({_LOST}) WHERE flag_key = ? AND variation IS NOT NULL GROUP BY variation"  # noqa: S608 - our own query
-    return dict(connection.execute(query, [flag_key]).fetchall())
+def _attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> list[str]:
+    """Return the attributes that form segments: those that the flag file lists, or else those that exposures have."""
+    units = {metric.unit for metric in contract.all_metrics}
+    if contract.attributes is not None:
+        return [name for name in contract.attributes if name not in units]
+    names = attribute_names(connection, contract.flag_key)
+    return [name for name, repeats in names.items() if repeats and name not in units][:_MOST_ATTRIBUTES]
 
 
-def _deleted(population: Population, first: datetime | None) -> Iterator[str]:
-    """Say what the readout lacks, if units had come from `first` on whose rows were deleted because of their age."""
-    events, facts = population.deleted_until()
-    if first and first < facts + _DAY:  # they have come every day, so most likely before, too
-        yield f"Units from before {day(facts)} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
-    if first and first < events and population.need_events:
-        names = listed(label(name).lower() for name in population.need_events)
-        yield f"Units from before {day(events)} have no {names}: the events were deleted (EVIDENCE_KEEP_EVENTS)."
+def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> Iterator[str]:
+    if sum(map(len, groups.values())) < MANY:
+        return
+    absent = [
+        name
+        for name in population.attributes
+        if not any(group.attribute(name).where(lambda value: value is not None).any() for group in groups.values())
+    ]
+    if absent:
+        yield f"No exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
 
 
-def _chosen_later(population: Population, metrics: Sequence[Metric | Ratio]) -> list[str]:
-    """Return the metrics that the contract of the first unit did not have, or defined otherwise."""
-    used = [each for each in population.versions if each.epoch == population.epoch and each.first_used]
-    opener = min(used, key=lambda each: each.first_used or 0, default=population.versions[-1])
-    before = {each.name: each for each in opener.contract.all_metrics}
+def _final_analysis_at(history: History, releases: Sequence[Release], first_unit: int) -> int | None:
+    """Return the decision date in µs, if it was stored before the first unit and has not been moved since."""
+    dates = {
+        version.contract.version: version.contract.experiment.decision_date
+        for version in history.own_versions
+        if version.contract.experiment
+    }
+    own = [release for release in releases if release.version in dates]
+    before = [release for release in own if release.changed_at <= first_unit]
+    if not before:
+        return None
+
+    date, *others = {dates[release.version] for release in own[own.index(before[-1]) :]} | {
+        dates[history.contract.version]
+    }
+    if date is None or others:
+        return None
+    return to_microseconds(datetime.combine(date, time(), UTC))
+
+
+def _chosen_later(history: History, first_unit: int) -> list[str]:
+    """Return the metrics that the flag file did not have, or defined otherwise, when the first unit came."""
+    versions = [each.contract for each in history.own_versions if each.used and each.used.until > first_unit]
+    before = {metric.name: metric for metric in (versions or [history.contract])[0].all_metrics}
 
     def is_new(metric: Metric | Ratio) -> bool:
         match metric, before.get(metric.name):
             case (Metric(), Metric() as known):
-                return metric.kind != known.kind or not is_same_question(metric, known)
+                is_same_kind = (metric.kind, metric.per_call) == (known.kind, known.per_call)
+                return not is_same_kind or not is_same_question(metric, known)
             case (Ratio(), Ratio()):
                 return any(map(is_new, metric.parts))
             case _:
                 return True
 
-    return [metric.name for metric in metrics if is_new(metric)]
+    return [metric.name for metric in ordered(history.contract) if is_new(metric)]
 
 
-def _seen(signals: Sequence[Signal], flag_key: str, now: datetime) -> Iterator[SignalSeen]:
-    """Yield the signals of a flag as they were at a time, the newest first."""
-    until = round(now.timestamp() * 1_000_000)
-    for each in reversed(signals):
-        if each.flag_key == flag_key and each.time <= until:
+def _signals(history: History, context: Context, now: int) -> Iterator[SignalSeen]:
+    """Yield the flag's signals as they were at a time, the newest first."""
+    for signal in reversed(context.signals):
+        if signal.time > min(now, history.span.until):
+            continue
+        holds = signal.is_open(now)
+        if review := context.reviews.get(signal.id):
+            is_of_present_route = signal.variation is None or signal.time >= history.route_since(signal.variation)
+            holds = review.acknowledgement is None and is_of_present_route
+        if holds or signal.time >= history.span.since:
             yield SignalSeen(
-                id=each.id,
-                time=to_datetime(each.time).replace(microsecond=0),
-                variation=each.variation,
-                severity=each.severity,
-                summary=each.summary,
-                ended=None if each.is_open(until) else to_datetime(each.ended or 0).replace(microsecond=0),
-                is_severe_issue=each.kind == "severe_issue",
+                id=signal.id,
+                time=to_datetime(signal.time).replace(microsecond=0),
+                variation=signal.variation,
+                severity=signal.severity,
+                summary=signal.summary,
+                ended=None if signal.is_open(now) else to_datetime(signal.ended or 0).replace(microsecond=0),
+                is_severe_issue=signal.kind == "severe_issue",
+                holds=holds,
             )
-
-
-def _sql(population: Population, metrics: Sequence[Metric | Ratio]) -> str:
-    """Return a query that gives the units and the metrics of each variation."""
-    contracts = [version.contract for version in population.versions]
-    columns = metric_columns({each.name: None for contract in contracts for each in contract.all_metrics})
-    selected = ["variation", "count(*) AS units"]
-    for metric in metrics:
-        one, *other = (quoted(columns[each.name]) for each in metric.parts)
-        value = f"quantile_cont({one}, {metric.quantile})" if metric.quantile else f"avg({one})"
-        if other:
-            value = f"sum({one}) FILTER ({other[0]} IS NOT NULL) / sum({other[0]}) FILTER ({one} IS NOT NULL)"
-        selected.append(f"{value} AS {quoted(metric.name)}")
-    listed = ",\n  ".join(selected)
-    view = quoted(view_name("units", population.contract.flag_key))
-    return f"SELECT\n  {listed}\nFROM {view}\nWHERE epoch = {population.epoch}\nGROUP BY variation"

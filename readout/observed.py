@@ -1,38 +1,28 @@
-"""What was observed in a test: all that a readout is computed from, as small statistics without any unit.
-
-`evidence readout --save` keeps it in a file, so that `--from` gives the same figures after more events, merges and
-deletions.
-"""
+"""What was observed in a release: all that a readout is computed from, as small statistics without any unit."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
-from pathlib import Path
+from datetime import datetime
 from typing import Final, get_args
 
-import msgspec
-
 from contracts.comparison import Arm
-from contracts.errors import SettingsError
 from contracts.flags import Contract, Metric, Ratio, Role
-
-LATELY: Final = timedelta(days=7)
-"""Up to the last unit: what counts for how fast units come."""
+from readout.result import ExperimentRow, PeriodRow, Timeline
+from sinks.population.cohort import Both
+from sinks.population.history import Phase
 
 MANY: Final = 100
-"""Units that could have a value: that none of so many has is no chance."""
+"""Units that could have a value: if none of so many has one, that is no chance."""
 
 INCIDENTS: Final = {
     "fallback": "fallback",
     "failure": "failed",
+    "cancelled": "cancelled",
     "route_drift": "route_drift",
     "crossover": "crossover",
     "variation_mismatch": "variation_mismatch",
 }
-"""What may go wrong after the assignment: the check of a readout, and the column of units that it is about."""
-
-_FORMAT: Final = 2
-"""Of the file. Raised whenever earlier versions could not read it."""
+"""What may go wrong after the assignment: the check of a readout, and the column of entries that it is about."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,35 +32,118 @@ class Sample:
     arm: Arm | None
     """Statistics of the units with a value; None without any."""
     units: int
-    """Units whose window of this metric has ended: those that could have a value."""
+    """Units that could have a value."""
     read: int
-    """Units among them for which any event was read: `arm.count`, unless the metric counts absence as a value."""
+    """Units among them for which any row came. Others have no value, or the one that the metric gives to absence."""
+    known: float
+    """The weighted share of the units that have a value."""
+    ladder: Sequence[float] = ()
+    """For a quantile: its confidence limits at the standard errors of `statistics.RUNGS`."""
+    may_be_negative: bool = False
 
-    @property
-    def known(self) -> float:
-        """The share of these units that have a value."""
-        return self.arm.count / self.units if self.arm and self.units else 0.0
 
+NOTHING: Final = Sample(None, 0, 0, 0.0)
 
-Samples = Mapping[str, Sample]
-"""A metric by variation."""
+Pair = Both[Sample]
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A metric for all units that came by a time."""
+    """A metric for all units that entered by a time."""
 
     at: datetime
-    samples: Samples
+    pair: Pair
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """The first metric for the units with a value of an attribute."""
+    """A metric for the units with one value of an attribute."""
 
     attribute: str
     value: str
-    samples: Samples
+    pair: Pair
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """For which units a metric's source delivered rows that join."""
+
+    gaps: Sequence[tuple[datetime, datetime]] = ()
+    """The entry times for which it did not."""
+    uncovered_units: int = 0
+    has_tail: bool = False
+    """Whether the last gap reaches to the newest unit."""
+    lacks_field: bool = False
+    """Whether its events still come, but without the field."""
+    problem: str | None = None
+    """Why it gives no usable value at all."""
+    pending_units: int = 0
+    """Units whose window has not ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class MetricSeen:
+    """A metric of a candidate and of control."""
+
+    overall: Pair
+    declared: Pair | None = None
+    """Without the periods whose split is not as declared; None if there are none."""
+    final: Pair | None = None
+    """Of the units that entered by the decision date, once the final analysis of the primary metric is due."""
+    contrast: float = 1.0
+    """The share of the candidate's calls that ran its route, minus that share among control's."""
+    coverage: Coverage = Coverage()
+    days: float = 0.0
+    """Days of entry for which it has values."""
+    entered: int = 0
+    arrivals: float | None = None
+    """For a metric on another unit, such as customers: how many have entered, and new ones per assigned unit lately."""
+    trend: Sequence[Point] = ()
+    segments: Sequence[Segment] = ()
+    recent: Mapping[str, Pair] = field(default_factory=dict)
+    """All traffic of the last days, by the name of the scope."""
+
+
+@dataclass(frozen=True, slots=True)
+class Imbalance:
+    """The value of a listed attribute whose share differs most between the two variations."""
+
+    attribute: str
+    value: str | None
+    pair: Pair
+    comparisons: int
+    """How many values were looked at."""
+
+
+@dataclass(frozen=True, slots=True)
+class Calls:
+    """What became of the calls of a candidate and of control."""
+
+    unanswered: MetricSeen = MetricSeen(Both(NOTHING, NOTHING))
+    """The share of calls that failed or were cancelled."""
+    rates: Mapping[str, Sample] = field(default_factory=dict)
+    """The share of the candidate's units with an incident, by its name."""
+    own_route: float = 1.0
+    control_route: float = 0.0
+    """The shares of the candidate's calls that ran its own route, and control's."""
+    is_running: Both[bool] = Both(control=True, candidate=True)  # noqa: RUF009 - immutable
+    """Whether each still gets traffic."""
+    is_quiet: Both[bool] = Both(control=False, candidate=False)  # noqa: RUF009 - immutable
+    """Whether each has had no call for a day."""
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """One candidate against control."""
+
+    units: Both[int]
+    """Those that entered periods with weight."""
+    metrics: Mapping[str, MetricSeen]
+    periods: Sequence[PeriodRow] = ()
+    clean: Pair = Both(NOTHING, NOTHING)  # noqa: RUF009 - immutable
+    """The first metric, without the units that had an incident."""
+    calls: Calls = Calls()
+    imbalance: Imbalance | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,98 +159,62 @@ class SignalSeen:
     """When the harm was over; None if it continues."""
     is_severe_issue: bool = False
     """Whether it reports a single answer that must not happen, rather than a rate."""
+    holds: bool = False
+    """Whether it is open, or awaits an acknowledgement."""
 
 
 @dataclass(frozen=True, slots=True)
+class Losses:
+    """The records of the compared phase that are missing."""
+
+    refused: Mapping[str, int] = field(default_factory=dict)
+    """By variation: refused and not replayed, or without an exposure."""
+    expired: float = 0.0
+    """The share of the phase that recorded gaps cover."""
+    unaccounted: int = 0
+    """Records of all flags without a fate."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Observed:
-    """The state of a test at a time."""
+    """The state of a release at a time."""
 
     flag_key: str
     epoch: int
     as_of: datetime
     contract: str
     """The text of the flag file."""
-    chosen_later: Sequence[str]
+    phase: Phase = "ab"
+    units: Mapping[str, int] = field(default_factory=dict)
+    """Those that entered the phase, by variation; control is first."""
+    per_day: Mapping[str, float] = field(default_factory=dict)
+    """How many of them have come per day lately."""
+    first: datetime | None = None
+    last: datetime | None = None
+    """When the first and the last unit entered."""
+    trials: Mapping[str, Trial] = field(default_factory=dict)
+    """By candidate."""
+    marks: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    """Units with an outcome, and with each incident, by variation."""
+    losses: Losses = Losses()
+    signals: Sequence[SignalSeen] = ()
+    """The newest first."""
+    chosen_later: Sequence[str] = ()
     """Metrics that the flag file did not have, or defined otherwise, when the first unit came."""
-    units: Mapping[str, int]
-    """By variation."""
-    lately: Mapping[str, int]
-    """Those that came `LATELY`."""
-    first: datetime | None
-    last: datetime | None
-    """When the first and the last unit came."""
-    metrics: Mapping[str, Samples]
-    clean: Samples
-    """The first metric, without units that anything went wrong for."""
-    trend: Mapping[str, Sequence[Point]]
-    stopped: Mapping[str, datetime]
-    """Metrics that no unit has had a value of since a time, though all had some before."""
-    segments: Sequence[Segment]
-    marks: Mapping[str, Mapping[str, int]]
-    """Units with each mark, by variation."""
-    refused: Mapping[str, int]
-    """Refused and late records, by variation."""
-    unaccounted: int
-    """Records of all flags without a fate."""
-    signals: Sequence[SignalSeen]
-    """Rollback signals, the newest first."""
-    sql: str
+    is_superseded: bool = False
+    """Whether a later experiment of the flag has begun."""
+    timeline: Timeline = Timeline()  # noqa: RUF009 - immutable
+    experiments: Sequence[ExperimentRow] = ()
+    sql: str = ""
     """A query that gives the units and the metrics of each variation."""
-    unread: Mapping[str, str] = field(default_factory=dict)
-    """Metrics whose table cannot be read, and why."""
+    notes: Sequence[str] = ()
+    """What a reader should know about the units that count, in sentences."""
     deleted: Sequence[str] = ()
     """What the readout lacks because rows were deleted when they were too old, in sentences."""
-
-    @property
-    def lately_span(self) -> timedelta | None:
-        """The time in which the units of `lately` came; None without any."""
-        return min(self.last - self.first, LATELY) if self.first and self.last else None
-
-
-@dataclass(frozen=True, slots=True)
-class Checkpoints:
-    """What files of format 1 have: which facts counted. They are read from the lake again."""
-
-    flag_key: str
-    epoch: int
-    contract_version: str
-    as_of: datetime
-    checkpoints: Mapping[int, int]
-    """The newest checkpoint by partition whose facts count."""
-    refused: Mapping[str, int]
-    unaccounted: int
-
-
-@dataclass(frozen=True, slots=True)
-class _File:
-    format: int
-    observed: Observed
+    has_equal_budget: bool = False
+    """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 
 
 def ordered(contract: Contract) -> list[Metric | Ratio]:
     """Return the metrics of a readout: the primary one, then the guardrails, then the others."""
     return sorted(contract.all_metrics, key=lambda metric: get_args(Role).index(metric.role))
-
-
-def text_to_save(observed: Observed) -> str:
-    """Return the text that `read_saved` reads."""
-    return msgspec.json.format(msgspec.json.encode(_File(_FORMAT, observed))).decode() + "\n"
-
-
-def read_saved(file: Path, flag_key: str) -> Observed | Checkpoints:
-    """Read what `--save` wrote for the flag, in this version or an earlier one."""
-    try:
-        text = file.read_bytes()
-        number = msgspec.json.decode(text, type=dict[str, object]).get("format", 1)
-        if isinstance(number, int) and number > _FORMAT:
-            raise SettingsError(f"--from {file} was written by a later version, in format {number}; upgrade to read it")
-        found: Observed | Checkpoints = (
-            msgspec.json.decode(text, type=Checkpoints)
-            if number == 1
-            else msgspec.json.decode(text, type=_File).observed
-        )
-    except (OSError, msgspec.MsgspecError) as error:
-        raise SettingsError(f"--from {file}: {error}; name a file that evidence readout --save wrote") from None
-    if found.flag_key != flag_key:
-        raise SettingsError(f"--from {file} is of the flag {found.flag_key}; run: evidence readout {found.flag_key}")
-    return found

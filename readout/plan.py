@@ -3,8 +3,7 @@
 import math
 from bisect import bisect_left
 from collections.abc import Mapping
-from dataclasses import dataclass
-from datetime import timedelta
+from dataclasses import dataclass, field
 from typing import Final
 
 from contracts.comparison import Arm, half_width, tuned_to, units_needed
@@ -12,7 +11,7 @@ from contracts.durations import DAY
 from contracts.flags import Contract, Metric, Ratio
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.observed import Observed
-from readout.statistics import alpha_of_guardrails, shared_alpha
+from readout.statistics import Budget
 
 _MOST: Final = 10**10  # units: no test gets so many
 
@@ -28,12 +27,20 @@ class Design:
     """Of the units of control and a variation, what the variation has."""
 
 
-def design_of(metric: Metric | Ratio, contract: Contract, variations: int, share: float) -> Design:
-    """Return the design of a metric in a test with so many `variations` besides control."""
-    alpha = shared_alpha(len(contract.all_metrics) * variations)
-    if metric.role == "guardrail":
-        alpha = 2 * alpha_of_guardrails(variations)  # only the bad end of its interval has to be within the margin
-    return Design(metric.kind, tuned_to(contract), alpha, share)
+def design_of(metric: Metric | Ratio, budget: Budget, share: float) -> Design:
+    """Return the design of a metric. Only the bad end of a guardrail's interval has to be within its margin."""
+    level = budget.guardrail_limit if metric.role == "guardrail" else budget.metric(metric.role)
+    return Design(metric.kind, budget.tuned_to, level.alpha, share)
+
+
+@dataclass(frozen=True, slots=True)
+class Yield:
+    """How many values of a metric the units of a test give."""
+
+    so_far: float
+    """Values per assigned unit, once its window has ended."""
+    lately: float
+    """The same for new units. It is lower for a metric on customers, of whom ever more only return."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +52,8 @@ class Figures:
     units: Mapping[str, int]
     """Units so far, by variation."""
     units_a_day: float | None
+    yields: Mapping[str, Yield] = field(default_factory=dict)
+    """By metric; without an entry, each unit gives a value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +89,21 @@ class Plan:
     """Units that each variation has by then: what `minimumUnits` in the flag file may say."""
 
 
-def figures_of(observed: Observed, control: str | None) -> Figures:
+def figures_of(observed: Observed) -> Figures:
     """Return what a running test shows of its control, and how fast units come."""
-    found = {name: samples.get(control or "") for name, samples in observed.metrics.items()}
-    arms = {name: sample.arm for name, sample in found.items() if sample and sample.arm}
-    span = observed.lately_span
-    return Figures(arms, observed.units, sum(observed.lately.values()) / (span / timedelta(days=1)) if span else None)
+    arms, yields = {}, {}
+    for trial in [*observed.trials.values()][:1]:
+        for name, seen in trial.metrics.items():
+            control = seen.overall.control
+            if control.arm is None:
+                continue
+            arms[name] = control.arm
+            yields[name] = Yield(control.known, control.known)
+            if seen.arrivals is not None:
+                yields[name] = Yield(
+                    control.known * seen.entered / max(sum(trial.units), 1), control.known * seen.arrivals
+                )
+    return Figures(arms, observed.units, sum(observed.per_day.values()) or None, yields)
 
 
 def units_to_show(control: Arm, change: float, design: Design) -> int | None:
@@ -121,14 +139,16 @@ def plan(contract: Contract, figures: Figures, change: Margin | None = None) -> 
     """
     shares = _shares(contract)
     metrics = tuple(_planned(metric, contract, shares, figures, change) for metric in contract.all_metrics)
-    slowest = max((each for each in metrics if each.units), key=lambda each: each.units or 0, default=None)
+    possible = [metric for metric in metrics if metric.units]
+    slowest = max(possible, key=lambda metric: (metric.days or 0, metric.units), default=None)
+    most_units = max((metric.units or 0 for metric in possible), default=0)
     return Plan(
         flag_key=contract.flag_key,
         units=sum(figures.units.get(name, 0) for name in shares),
         units_a_day=figures.units_a_day,
         metrics=metrics,
         slowest=slowest.name if slowest else None,
-        minimum_units=math.ceil((slowest.units or 0) * min(shares.values())) if slowest else None,
+        minimum_units=math.ceil(most_units * min(shares.values())) if slowest else None,
     )
 
 
@@ -143,22 +163,33 @@ def _planned(
         return PlannedMetric(metric.name, metric.kind, metric.quantile, wanted)
     rarest = min(share for name, share in shares.items() if name != control)  # the last to be known
     both = shares[control] + rarest
-    so_far = figures.units.get(control, 0)
-    known = arm.count / so_far if so_far else 1.0  # share of units that have a value
-    design = design_of(metric, contract, len(shares) - 1, rarest / both)
+    budget = Budget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract))
+    design = design_of(metric, budget, rarest / both)
     scale = abs(arm.value) if wanted.is_relative else 1.0
-    needed = units_to_show(arm, wanted.amount * scale, design)
-    units = math.ceil(needed / known / both) if needed else None
+
+    values = units_to_show(arm, wanted.amount * scale, design)
+    gives = figures.yields.get(metric.name, Yield(1, 1))
+    units = _units_for(values / both, gives, sum(figures.units.values())) if values else None
     days = math.ceil(units / figures.units_a_day + metric.window_us / DAY) if units and figures.units_a_day else None
-    pair = sum(figures.units.values()) * both * known
-    today = smallest_change(arm, round(pair), design) / scale if pair >= units_needed(metric.kind) and scale else None
+
+    today = None
+    values_today = round(arm.count / (1 - design.share))
+    if values_today >= units_needed(metric.kind) and scale:
+        today = smallest_change(arm, values_today, design) / scale
     return PlannedMetric(metric.name, metric.kind, metric.quantile, wanted, arm.value, units, days, today)
+
+
+def _units_for(values: float, gives: Yield, units_so_far: int) -> int | None:
+    """Return how many units give so many values; None if new units give none."""
+    lacking = values - units_so_far * gives.so_far
+    if lacking <= 0:
+        return math.ceil(values / gives.so_far)
+    return math.ceil(units_so_far + lacking / gives.lately) if gives.lately else None
 
 
 def _shares(contract: Contract) -> dict[str, float]:
     """Return the share of all units that each variation in the test gets: equal shares, unless control has one."""
-    allocation = (contract.experiment.allocation if contract.experiment else None) or {}
-    shares = {name: share for name, share in allocation.items() if share}
+    shares = dict(contract.allocation)
     if contract.control not in shares or len(shares) == 1:
         shares = dict.fromkeys(contract.variations, 1.0)
     whole = sum(shares.values())

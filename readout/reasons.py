@@ -1,148 +1,87 @@
-"""Why a readout proposes what it does, in few sentences: one for each kind of reason, with what to do about it."""
+"""Why a readout proposes its next step, in few sentences."""
 
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
 
-from readout.decision import BROKEN, INCOMPARABLE
-from readout.format import ahead, capital, change, day, listed, moment, plain, share, unit_name
-from readout.result import FullReadout, MetricRow, Rule
-
-_HELD_BACK: Final[Sequence[Rule]] = ("no_primary_metric", "minimum_units", "minimum_days")
-_MOST: Final = 3  # metrics that a sentence names
-_FAILING: Final = 0.5
+from readout.format import capital, change, plain, shortlist
+from readout.result import FullReadout, MetricRow
 
 
 def reasons(readout: FullReadout) -> list[str]:
-    """Return the sentences for all variations that the proposal is about."""
-    several = len(readout.proposals) > 1
-    found = of_test(readout, BROKEN)
-    for name, proposal in readout.proposals.items():
-        if proposal == readout.proposal and (why := of_variation(readout, name)):
-            found += [f"{name}: {why[0]}", *why[1:]] if several else why
-    return [*found, *of_test(readout, _HELD_BACK)]
+    """Return the sentences for all variations that the next step is about."""
+    sentences = of_test(readout)
+    for name, step in readout.next_steps.items():
+        if step == readout.next_step and (own := of_variation(readout, name)):
+            sentences += [f"{name}: {own[0]}", *own[1:]] if len(readout.next_steps) > 1 else own
+    return sentences
 
 
-def of_test(readout: FullReadout, rules: Sequence[Rule] = (*BROKEN, *_HELD_BACK)) -> list[str]:
-    """Return the sentences that hold for all variations."""
-    found = {why.rule for why in readout.reasons}
-    return [_of_rule(readout, rule) for rule in rules if rule in found]
+def of_test(readout: FullReadout) -> list[str]:
+    """Return the sentences that hold for each of several variations."""
+    first, *others = (_texts(readout, name) for name in readout.next_steps)
+    return [text for text in first if all(text in theirs for theirs in others)] if others else []
 
 
 def of_variation(readout: FullReadout, name: str) -> list[str]:
-    """Return the sentences about one variation and its metrics, which do not name it."""
-    rules = {why.rule for why in readout.reasons if why.variation == name}
-    if rules.intersection(INCOMPARABLE):
-        return []
-    named = {why.metric for why in readout.reasons if why.variation == name}
+    """Return the other sentences about one variation: what objects to it, and what its metrics show."""
+    texts = [text for text in _texts(readout, name) if text not in of_test(readout)]
+    rules = {reason.rule for reason in readout.reasons if reason.variation == name}
     rows = [row for row in readout.metrics if row.variation == name]
-    primary = [row for row in rows if row.role == "primary"]
-    better = _with_change(row for row in rows if row.verdict == "better")
-    worse = _with_change(row for row in rows if row.name in named and row.verdict == "worse")
-    fired = [f"A rollback rule has fired for {name}."] if "rollback_rule" in rules else []
-    match readout.proposals[name]:
-        case "expand":
-            is_as_good = primary[0].verdict == "as_good"
-            first = f"As good on {_names(primary)}, and better on" if is_as_good else "Better on"
-            is_guarded = any(row.role == "guardrail" for row in rows)
-            return [
-                f"{first} {better}.",
-                *(["No guardrail metric can be worse than is allowed."] if is_guarded else []),
-            ]
-        case "continue":
-            return [] if "minimum_units" in rules else _waits(rows, primary, better)
-        case "roll_back":
-            harmed = [row for row in rows if row.role != "other" and row.verdict == "worse"]
-            return [f"Worse on {_with_change(harmed)}.", *fired]
-        case "pause":
-            is_better = any(row.verdict == "better" for row in primary)
-            first = f"Better on {_with_change(primary)}, but worse" if is_better else "Worse"
-            unfit = _unfit(readout, [row for row in rows if row.name in named and row.verdict == "unfit"])
-            return [*fired, *unfit, *([f"{first} on {worse}."] if worse else [])]
+    step = readout.next_steps[name]
+
+    if readout.compared_state != "ab" and "worse" not in rules:
+        return texts
+    if step == "roll_back":
+        return [*_of_metrics(rows), *texts]
+    if step == "continue" and "minimum_units" in rules:
+        return texts
+    if step == "pause" and "worse" not in rules:
+        return texts
+    if step == "exclude_segment" and readout.decision.scoped:
+        texts.append(f"Scoped action: {readout.decision.scoped.rstrip('.')}.")
+    return [*texts, *_of_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
 
 
-def _waits(rows: Sequence[MetricRow], primary: Sequence[MetricRow], better: str) -> list[str]:
-    """Say how the primary metric is, and what could still be worse than is allowed."""
-    waiting = [row for row in rows if row.role == "guardrail" and row.verdict in {"open", "too_few"}]
-    risk = f"{_names(waiting)} could still be worse than is allowed." if waiting else ""
-    found = []
-    for row in primary:
-        name = plain(row.name)
-        if row.verdict == "better":
-            return [f"Better on {_with_change(primary)}" + (f", but {risk}" if risk else ".")]
-        if row.verdict == "as_good":
-            found.append(f"As good on {name}, but not shown to be better.")
-            if better:
-                found.append(f"Better on {better}: if that is reason enough, give {name} a margin.")
-        else:
-            so_far = f" ({change(row)} so far)" if row.effect is not None else ""
-            found.append(f"Not known to be better or worse on {name}{so_far}.")
-    return [*found, *([capital(risk)] if risk else [])]
+def _texts(readout: FullReadout, name: str) -> list[str]:
+    return [*dict.fromkeys(each.text for each in readout.reasons if each.variation == name and each.text)]
 
 
-def _of_rule(readout: FullReadout, rule: Rule) -> str:
-    match rule:
-        case "split":
-            return "The traffic is not split as the flag file says, so nothing can be compared: see evidence doctor."
-        case "accounted":
-            return "Records are missing from the account, so the figures may be wrong: run evidence verify."
-        case "refused":
-            check = next(check for check in readout.checks if check.name == "refused")
-            counts = [f"{count:,} of {name}" for name, count in check.by_variation.items()]
-            return f"The variations differ in refused records, {listed(counts)}: see evidence dlq ls."
-        case "no_primary_metric":
-            return "The flag file has no primaryMetric, so nothing decides."
-        case "minimum_units" if lack := readout.needed:
-            units = f"{lack.units:,} of the {lack.minimum:,} {unit_name(readout.unit)}"
-            ready = f", and will have them around {ahead(lack.ready_at, readout.as_of)}" if lack.ready_at else ""
-            return f"It is too early to tell: {lack.variation} has {units} that the flag file asks for{ready}."
-        case "minimum_days":
-            return f"The days that the flag file asks for (minimumDays) end on {day(readout.runs_until)}."
-        case _:
-            raise AssertionError(rule)
+def _of_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> Iterator[str]:
+    """Say how the primary metric is, and what is worse or could still be."""
+    primary = next((row for row in rows if row.role == "primary"), None)
+    better = [row for row in rows if row.verdict == "better"]
+    worse = [row for row in rows if row.role != "other" and row.verdict == "worse"]
+    guardrails = [row for row in rows if row.role == "guardrail"]
+    unknown = [row for row in guardrails if row.verdict in {"open", "too_few"} and not row.problem]
+    risk = f"{shortlist([plain(row.name) for row in unknown])} could still be worse than is allowed."
+
+    if worse and primary in better:
+        yield f"Better on {_with_change(better[:1])}, but worse on {_with_change(worse)}."
+    elif worse:
+        yield f"Worse on {_with_change(worse)}."
+    elif primary in better and unknown:
+        yield f"Better on {_with_change(better[:1])}, but {risk}"
+    elif primary is not None:
+        yield from _of_primary(primary, better, has_ended=has_ended)
+        if unknown:
+            yield capital(risk)
+        elif better and guardrails and all(row.verdict in {"better", "as_good"} for row in [primary, *guardrails]):
+            yield "Every guardrail metric is within its margin."
 
 
-def _unfit(readout: FullReadout, rows: Sequence[MetricRow]) -> list[str]:
-    """Say in which way the variations differ in who has a value; metrics with the same fault share a sentence."""
-    texts: dict[str, list[MetricRow]] = {}
-    for row in rows:
-        texts.setdefault(_fault(readout, row), []).append(row)
-    return [text.replace("{}", _names(of)) for text, of in texts.items()]
-
-
-def _fault(readout: FullReadout, row: MetricRow) -> str:
-    """Return what is wrong with the values of a metric, with `{}` for its name."""
-    if row.stopped_at:
-        return f"No unit has had a value for {{}} since {moment(row.stopped_at)} UTC: was the field renamed?"
-    lacks = {readout.control: 1 - row.control_known, row.variation: 1 - row.known}
-    if row.value is None and row.control_value is None:
-        return "No outcome has a value for {}: is the event or the field misspelt? See evidence doctor."
-    if row.value == row.control_value == 1 and row.kind == "proportion":
-        return (
-            f"Every value for {{}} is yes, and {share(max(lacks.values()))} of the units have none: does the service "
-            "leave out false? Then add missing: 0 to the metric."
-        )
-    if not any(lacks.values()):
-        silent = row.variation if not row.value else readout.control
-        return f"No event for {{}} has come from {silent}, though others have some: is it still published?"
-    (worst, most), (other, least) = sorted(lacks.items(), key=lambda each: -each[1])
-    failed = next(check.rates[worst] for check in readout.checks if check.name == "failure")
-    cause = "was the field renamed?"
-    if failed > most * _FAILING:
-        cause = f"{share(failed)} had a call that failed."
-    elif any(why.rule == "refused" for why in readout.reasons):
-        cause = "their records were refused."
-    return f"{share(most)} of {worst}'s units have no value for {{}}, {share(least)} of {other}'s: {cause}"
-
-
-def _names(rows: Iterable[MetricRow]) -> str:
-    return _cut([plain(row.name) for row in rows])
+def _of_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
+    name = plain(primary.name)
+    if primary.verdict == "better":
+        yield f"Better on {_with_change(better)}."
+    elif primary.verdict == "as_good" and better:
+        yield f"As good on {name}, and better on {_with_change(better)}."
+    elif primary.verdict == "as_good":
+        yield f"As good on {name}, but not shown to be better."
+    elif primary.effect is not None and not primary.problem:
+        so_far = change(primary) if has_ended else f"{change(primary)} so far"
+        yield f"No difference is shown on {name} ({so_far})."
+        if better and primary.margin_is_default:
+            yield f"Better on {_with_change(better)}: if that is reason enough, give {name} a non-inferiority margin."
 
 
 def _with_change(rows: Iterable[MetricRow]) -> str:
-    return _cut([f"{plain(row.name)} ({change(row)})" for row in rows])
-
-
-def _cut(names: Sequence[str]) -> str:
-    """Return the names as in a sentence, of a long list the first ones; nothing without any."""
-    found = names if len(names) <= _MOST + 1 else [*names[:_MOST], f"{len(names) - _MOST} more"]
-    return listed(found) if found else ""
+    return shortlist([f"{plain(row.name)} ({change(row)})" for row in rows])

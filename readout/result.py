@@ -15,11 +15,53 @@ Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
 
 Grade = Literal["clean", "contaminated", "blocked"]
 Proposal = Literal["expand", "continue", "pause", "roll_back"]
-"""The most cautious one is last."""
-Rule = Literal[
-    "split", "accounted", "refused", "rollback_rule", "no_primary_metric", "minimum_units", "minimum_days", Verdict
+
+NextStep = Literal[
+    "remove_route",
+    "keep_control",
+    "make_default",
+    "expand",
+    "start_test",
+    "start_canary",
+    "continue",
+    "exclude_segment",
+    "pause",
+    "roll_back",
 ]
-"""What a proposal follows from."""
+"""Of several candidates, the one with the last of these gives the headline."""
+
+ProofName = Literal["assignment", "execution", "evidence", "control"]
+ProofStatus = Literal["shown", "not_shown", "broken"]
+"""The worst is last."""
+
+Rule = Literal[
+    # Assignment
+    "split",
+    "balance",
+    # Execution
+    "route",
+    "failures",
+    "dilution",
+    # Evidence
+    "accounted",
+    "refused",
+    "gap",
+    "coverage",
+    # Control
+    "rollback_rule",
+    "threshold",
+    "segment",
+    "recent",
+    # what else a step waits for, or follows from
+    "no_primary_metric",
+    "minimum_units",
+    "minimum_days",
+    "canary",
+    "ended",
+    "still_runs",
+    Verdict,
+]
+"""What a step follows from."""
 
 
 class SignalRow(Struct, frozen=True):
@@ -31,7 +73,7 @@ class SignalRow(Struct, frozen=True):
     severity: str
     summary: str
     recent: bool
-    """Whether it keeps its variation from being expanded."""
+    """Whether it is open or awaits an acknowledgement, and so keeps its variation from being expanded."""
     ended: datetime | None = None
     """When the harm was over; null if it continues."""
 
@@ -51,6 +93,8 @@ class Decision(Struct, frozen=True):
     owner: str | None
     date: date | None
     stop: str | None
+    scoped: str | None = None
+    """How to take one segment out."""
 
 
 class ReasonRow(Struct, frozen=True):
@@ -59,6 +103,67 @@ class ReasonRow(Struct, frozen=True):
     variation: str
     rule: Rule
     metric: str | None
+    text: str | None = None
+    """The reason as a sentence; null for the verdict of a metric, whose row has the figures."""
+
+
+class ProofRow(Struct, frozen=True):
+    """One of the four things that an experiment must prove before a candidate is expanded."""
+
+    name: ProofName
+    variation: str
+    status: ProofStatus
+    text: str
+    """Its figure, or what is wrong."""
+
+
+class PeriodRow(Struct, frozen=True, kw_only=True):
+    """A time of constant split between control and a candidate."""
+
+    variation: str
+    from_: datetime = field(name="from")
+    until: datetime
+    control_units: int
+    units: int
+    weight: float
+    """Its share of the comparison; 0 if one of the two was switched off."""
+    is_declared: bool | None
+    """Whether the split is as the flag file declares; null if that is unchecked."""
+
+
+class DayRow(Struct, frozen=True):
+    """One step of the timeline."""
+
+    at: datetime
+    calls: Mapping[str, int]
+    """By variation."""
+    means: Mapping[str, Mapping[str, float]]
+    """By metric and variation: the value of the units that were first exposed then."""
+
+
+class Milestone(Struct, frozen=True):
+    """An edit of the flag file, one that corrects the past, or a provider's new model version."""
+
+    at: datetime
+    kind: Literal["edit", "correction", "model"]
+    text: str
+
+
+class Timeline(Struct, frozen=True):
+    """The course of a release."""
+
+    step: float = 86_400
+    """Seconds from one row to the next: a day, unless the release is very short or very long."""
+    days: Sequence[DayRow] = ()
+    milestones: Sequence[Milestone] = ()
+
+
+class ExperimentRow(Struct, frozen=True, kw_only=True):
+    """An experiment of the flag, with the times of its first and last exposure."""
+
+    key: str
+    from_: datetime | None = field(name="from")
+    until: datetime | None
 
 
 class EffectRow(Struct, frozen=True, kw_only=True):
@@ -107,7 +212,15 @@ class MetricRow(EffectRow, frozen=True, kw_only=True):
     ready_at: datetime | None
     """When an open metric will be known, at the present rate and if there is no difference."""
     problem: str | None
-    """Why the table that the metric reads gives no value."""
+    """Why its source gives no usable value."""
+    contrast: float
+    """The share of the candidate's calls that ran its route, minus that share among control's."""
+    uncovered_units: int
+    """Units that are left out because its source delivered nothing for their time."""
+    is_provisional: bool
+    """Whether values count before their windows have ended, as they do before the test."""
+    is_final: bool
+    """Whether these are the figures of the final analysis at the decision date."""
 
     @property
     def allowed(self) -> Margin:
@@ -122,6 +235,18 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
     attribute: str
     value: str
     treatment_value: float | None
+
+
+class HarmRow(Struct, frozen=True, kw_only=True):
+    """Harm that the figures of all units may hide: in a segment, in recent traffic, or beyond a rule's threshold."""
+
+    kind: Literal["segment", "recent", "threshold"]
+    variation: str
+    metric: str
+    attribute: str | None = None
+    value: str
+    """The segment's value, the recent days, or the name of the rule."""
+    text: str
 
 
 class TrendPoint(Struct, frozen=True):
@@ -182,7 +307,16 @@ class Readout(Struct, frozen=True, kw_only=True):
     decision: Decision
     missing: str | None
     proposal: Proposal | None
-    proposals: Mapping[str, Proposal]
+    proposals: Mapping[str, Proposal | None]
+    state: State | None
+    """The current one; `ab` for a flag without states."""
+    question: str
+    """What the state asks."""
+    next_step: NextStep | None
+    next_steps: Mapping[str, NextStep | None]
+    notes: Sequence[str]
+    timeline: Timeline
+    experiments: Sequence[ExperimentRow]
 
 
 class FullReadout(Readout, frozen=True, kw_only=True):
@@ -207,3 +341,8 @@ class FullReadout(Readout, frozen=True, kw_only=True):
     sql: str
     deleted: Sequence[str]
     """What it lacks because rows were deleted when they were too old."""
+    compared_state: State
+    """The state whose units are compared."""
+    proofs: Sequence[ProofRow]
+    harms: Sequence[HarmRow]
+    periods: Sequence[PeriodRow]

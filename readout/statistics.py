@@ -1,73 +1,148 @@
-"""The statistics of a readout, all valid however often one looks.
-
-`contracts.comparison` has the width of the intervals. `python -m benchmarks.proposals` simulates how often each of
-these raises a false alarm.
-"""
+"""The intervals and tests of a readout, and how they share its error rate. docs/statistics.md explains them."""
 
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from statistics import NormalDist
+from typing import Final, NamedTuple
 
-from contracts.comparison import Arm, uncertainty
-
-ALPHA: Final = 0.05
-"""The chance of any false alarm in a readout, over all comparisons and looks together."""
-
-_ALPHA_OF_SEGMENTS: Final = 0.01
+from contracts.comparison import Arm, boundary, uncertainty
+from contracts.flags import Role
 
 SPLIT_LEVEL: Final = 0.01
-"""Below this p-value a split is not as intended: a Bayes factor above 100."""
+"""Below this p-value, a split is a sample ratio mismatch: a Bayes factor above 100."""
+
+_RUNG: Final = 0.25
+RUNGS: Final = tuple(step * _RUNG for step in range(-32, 33))
+"""The standard errors at which a sample keeps the confidence limits of a quantile."""
+
+
+@dataclass(frozen=True, slots=True)
+class Level:
+    """How sure an interval is."""
+
+    alpha: float
+    """Its two-sided error rate."""
+    tuned_to: int | None = None
+    """For a sequential test, the units at which it is narrowest; None for a single look."""
+
+    def errors(self, units: int) -> float:
+        """Return half the width of the interval in standard errors."""
+        if self.tuned_to is None:
+            return NormalDist().inv_cdf(1 - self.alpha / 2)
+        return boundary(units, self.tuned_to, self.alpha)
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """The error rates of a readout. All but `final` and `recent` hold over any number of looks."""
+
+    candidates: int
+    metrics: int
+    tuned_to: int
+    is_equal: bool = False
+    """Whether all metrics share 4% equally, as in version 0.1.0."""
+
+    def metric(self, role: Role) -> Level:
+        """Give the primary metric most of the budget, which saves a fifth of the units."""
+        if self.is_equal:
+            return self._shared(0.04, self.metrics)
+        if role == "primary":
+            return self._shared(0.025)
+        return self._shared(0.02, self.metrics - 1)
+
+    @property
+    def final(self) -> Level:
+        """Of the one analysis of the primary metric at the decision date."""
+        return Level(0.015 / max(self.candidates, 1))
+
+    @property
+    def guardrail_limit(self) -> Level:
+        """Of the bad end of a guardrail's interval: 5%, one-sided.
+
+        Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
+        "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
+        """
+        return self._shared(0.1)
+
+    def segments(self, comparisons: int) -> Level:
+        return self._shared(0.01, comparisons)
+
+    def balance(self, comparisons: int) -> Level:
+        return self._shared(0.005, comparisons)
+
+    def calls(self, comparisons: int = 1) -> Level:
+        """Of failed calls, and of the thresholds of rollback rules."""
+        return self._shared(0.01, comparisons)
+
+    def recent(self, metrics: int) -> Level:
+        """3.5 standard errors for one metric and 3.9 for five: under 1% false alarms in 14 daily looks."""
+        return Level(0.00046 / max(metrics * self.candidates, 1))
+
+    def _shared(self, alpha: float, comparisons: int = 1) -> Level:
+        return Level(alpha / max(comparisons, 1) / max(self.candidates, 1), self.tuned_to)
+
+
+class Reach(NamedTuple):
+    """An estimate, and how far below and above it the true value may be."""
+
+    value: float
+    down: float
+    up: float
+
+
+@dataclass(frozen=True, slots=True)
+class Interval:
+    """An estimate with its confidence limits."""
+
+    estimate: float
+    low: float
+    high: float
+
+    def towards(self, goal: str) -> "Interval":
+        """Return the interval as an improvement, whose `low` is the worst case."""
+        return self if goal == "increase" else Interval(-self.estimate, -self.high, -self.low)
 
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """A variation against control: the difference and its interval, absolute and relative to control.
+    """A candidate against control."""
 
-    The relative figures are None if control may be 0: then nothing can be said in per cent of it.
+    absolute: Interval
+    relative: Interval | None
+    """As a share of control; None if control may be 0."""
+
+
+def mean_reaches(control: Arm, candidate: Arm, errors: float, rare: float = 0.0) -> tuple[Reach, Reach]:
+    """Return how far two means may be off; `contracts.comparison.uncertainty` explains the arguments."""
+    of_control, of_candidate = map(math.sqrt, uncertainty(control, candidate, errors, rare))
+    return Reach(control.value, of_control, of_control), Reach(candidate.value, of_candidate, of_candidate)
+
+
+def quantile_reach(ladder: Sequence[float], errors: float) -> Reach:
+    """Return how far a quantile may be off. It takes the next rung outwards, because a quantile may jump."""
+    middle = len(ladder) // 2
+    steps = min(math.ceil(errors / _RUNG), middle)
+    return Reach(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
+
+
+def effect_of(control: Reach, candidate: Reach) -> Effect:
+    """Combine the limits of two arms, which may be asymmetric.
+
+    The method of variance estimates recovery: Zou and Donner, "Construction of confidence limits about effect
+    measures", Statistics in Medicine 27 (2008). With symmetric limits, the relative interval is Fieller's. It leaves
+    out "no change" exactly where the absolute one does.
     """
+    difference = candidate.value - control.value
+    low = difference - math.hypot(control.up, candidate.down)
+    high = difference + math.hypot(control.down, candidate.up)
+    absolute = Interval(difference, low, high)
+    if abs(control.value) <= max(control.down, control.up):
+        return Effect(absolute, None)
 
-    effect: float
-    low: float
-    high: float
-    relative: float | None = None
-    relative_low: float | None = None
-    relative_high: float | None = None
-
-
-def shared_alpha(comparisons: int, *, segments: bool = False) -> float:
-    """Return the error rate of each of so many comparisons, so that all of a readout share `ALPHA`.
-
-    `comparisons` are variations by metrics, or for the part of the segments variations by segments.
-    """
-    return (_ALPHA_OF_SEGMENTS if segments else ALPHA - _ALPHA_OF_SEGMENTS) / max(comparisons, 1)
-
-
-def alpha_of_guardrails(variations: int) -> float:
-    """Return the chance that a guardrail metric is worse than the bad end of its interval.
-
-    Guardrails do not share it: a variation is expanded only if all of them are within their margins, so one that is not
-    is enough to stop it. Berger, "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
-    """
-    return ALPHA / max(variations, 1)
-
-
-def effect_of(control: Arm, treatment: Arm, tuned_to: int, alpha: float = ALPHA, rare: float = 0.0) -> Effect:
-    """Return the effect of a treatment, with intervals that hold at every look at once; each arm needs two units.
-
-    `contracts.comparison.uncertainty` explains the arguments. The relative interval is Fieller's, "Some problems in
-    interval estimation", Journal of the Royal Statistical Society B 16 (1954). It leaves out "no change" exactly where
-    the absolute one does, and knows when control is too close to 0.
-    """
-    of_control, of_treatment = uncertainty(control, treatment, tuned_to, alpha, rare)
-    effect, half = treatment.value - control.value, math.sqrt(of_control + of_treatment)
-    certain = control.value**2 - of_control
-    if certain <= 0:
-        return Effect(effect, effect - half, effect + half)
-    sign = math.copysign(1, control.value)
-    middle = sign * (control.value * effect + of_control) / certain
-    reach = math.sqrt(of_control * treatment.value**2 + of_treatment * certain) / certain
-    return Effect(effect, effect - half, effect + half, effect / abs(control.value), middle - reach, middle + reach)
+    relative_low, _ = _fieller(control.value, control.up, candidate.value, candidate.down)
+    _, relative_high = _fieller(control.value, control.down, candidate.value, candidate.up)
+    return Effect(absolute, Interval(difference / abs(control.value), relative_low, relative_high))
 
 
 def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration: float = 1_000) -> float:
@@ -104,6 +179,14 @@ def uneven(counts: Sequence[int], units: Sequence[int], level: float = SPLIT_LEV
     found = [some for some, count in zip(counts, units, strict=True) if count]
     shares = [count / total for count in units if count]
     return split_p_value(found, shares, concentration=10) < level
+
+
+def _fieller(control: float, control_reach: float, candidate: float, candidate_reach: float) -> tuple[float, float]:
+    """Return the limits of the change as a share of control."""
+    certain = control**2 - control_reach**2
+    middle = math.copysign(1, control) * (control * (candidate - control) + control_reach**2) / certain
+    reach = math.sqrt(control_reach**2 * candidate**2 + candidate_reach**2 * certain) / certain
+    return middle - reach, middle + reach
 
 
 def _log_beta(parameters: Sequence[float]) -> float:

@@ -11,12 +11,13 @@ from rich.table import Table
 from rich.text import Text
 
 from readout import words
-from readout.format import amount, change, day, interval, label, moment
+from readout.format import amount, change, day, interval, label, moment, plain
 from readout.result import FullReadout, MetricRow, Readout
 from readout.web.charts import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
-_ADVICE: Final = {"expand": "bold cyan", "continue": "bold", "pause": "bold red", "roll_back": "bold red"}
+_STOPS: Final = ("pause", "roll_back", "exclude_segment")
+_PROOFS: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red"}
 _WIDTHS: Final = {
     False: ((31, 30), (23, 26), (13, 15), (0, 15)),
     True: ((31, 40), (23, 40), (13, 22), (0, 22)),
@@ -36,17 +37,21 @@ def rendered(readout: Readout, width: int) -> RenderableType:
         if signal.recent:
             what = f"{_visible(signal.summary)}\nMore: evidence signals {signal.id[:8]}\n"
             parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), what))
-    parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}\n"))
+    parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
+    parts.append(Text(f"{readout.question}\n", "dim"))
     parts.append(Text(words.headline(readout), "bold underline"))
     if why:
-        parts.append(Text(why))
+        parts.append(Text(_visible(why)))
     if advice:
         table = Table.grid(padding=(0, 2))
-        for name, proposal, reason in advice:
-            table.add_row(Text(name, "bold"), Text(proposal.replace("_", " "), _ADVICE[proposal]), Text(reason))
+        for name, step, reason in advice:
+            style = "bold red" if step in _STOPS else "bold"
+            table.add_row(Text(name, "bold"), Text(plain(step), style), Text(_visible(reason)))
         parts.append(Padding(table, (1, 0, 0, 0)))
     if isinstance(readout, FullReadout):
         parts += [Padding(each, (1, 0, 0, 0)) for each in _body(readout, width)]
+    if remarks := words.remarks(readout):
+        parts.append(Padding(Text("\n".join(map(_visible, remarks))), (1, 0, 0, 0)))
     return Group(*parts, Padding(_decision(readout), (1, 0)))
 
 
@@ -71,8 +76,6 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
         yield table
     if notes := words.margins(readout):
         yield Text(" ".join(notes), "dim")
-    if problems := words.problems(readout):
-        yield Text("\n".join(map(_visible, problems)))
     scale = MarginScale(readout, readout.metrics)
     for length, names in _WIDTHS[several]:
         table = (_several if several else _single)(readout, scale, length)
@@ -84,6 +87,18 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     yield table
     if length:
         yield Text("│ is no change, ╎ the worst that is allowed.", "dim")
+    yield _proofs(readout)
+
+
+def _proofs(readout: FullReadout) -> Table:
+    table = Table.grid(padding=(0, 2))
+    table.add_column(no_wrap=True)
+    table.add_column(no_wrap=True)
+    for proof in readout.proofs:
+        name = label(proof.name) + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
+        status = Text(words.PROOFS[proof.status], _PROOFS[proof.status])
+        table.add_row(Text(name), status, Text(_visible(proof.text), "dim" if proof.status == "shown" else ""))
+    return table
 
 
 def _single(readout: FullReadout, scale: MarginScale, length: int) -> Table:
@@ -97,7 +112,7 @@ def _single(readout: FullReadout, scale: MarginScale, length: int) -> Table:
             _two(amount(row.value, row.kind), words.units(row.units, row.known)),
             *_drawn(row, scale, length),
             _two(change(row), interval(row)),
-            _verdict(row),
+            _verdict(readout, row),
         )
     return table
 
@@ -115,7 +130,9 @@ def _several(readout: FullReadout, scale: MarginScale, length: int) -> Table:
         )
         for row in rows:
             figures = amount(row.value, row.kind), words.units(row.units, row.known)
-            table.add_row(Text(f"  {row.variation}"), *figures, *_drawn(row, scale, length), change(row), _verdict(row))
+            table.add_row(
+                Text(f"  {row.variation}"), *figures, *_drawn(row, scale, length), change(row), _verdict(readout, row)
+            )
     return table
 
 
@@ -130,8 +147,8 @@ def _two(first: str, second: str) -> Text:
     return Text.assemble(first, "\n", (second, "dim"))
 
 
-def _verdict(row: MetricRow) -> Text:
-    return Text(words.VERDICTS[row.verdict], _STYLES.get(row.verdict, "dim"))
+def _verdict(readout: FullReadout, row: MetricRow) -> Text:
+    return Text(words.verdict(readout, row), _STYLES.get(row.verdict, "dim"))
 
 
 def _drawn(row: MetricRow, scale: MarginScale, length: int) -> Iterator[Text]:
@@ -152,21 +169,21 @@ def _drawn(row: MetricRow, scale: MarginScale, length: int) -> Iterator[Text]:
 
 
 def _decision(readout: Readout) -> Table:
-    """Return how far the evidence carries, who is harmed, where the experiment is, who decides, and how to stop it."""
+    """Return who is harmed, where the experiment is, who decides, and how to stop it."""
     decision = readout.decision
     steps = [
         Text(f"{step.state} (now)", "bold") if step.current else Text(step.state, "dim") for step in readout.ladder
     ]
     rows: dict[str, str | Text] = {}
-    if isinstance(readout, FullReadout):
-        rows["Trust it?"] = words.trust(readout)
-        if readout.segments:
-            rows["Segments"] = _visible(words.segments(readout))
+    if isinstance(readout, FullReadout) and readout.segments and readout.compared_state != "internal":
+        rows["Segments"] = _visible(words.segments(readout))
     rows |= {
         "State": Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states"),
         "Decides": f"{decision.owner or 'nobody named'}, by {day(decision.date)}",
         "To stop": decision.stop or "not written in the flag file (rollbackAction.immediate)",
     }
+    if others := [each.key for each in readout.experiments if each.key != readout.experiment_key]:
+        rows["Other experiments"] = f"{', '.join(others)} (--experiment KEY)"
     if isinstance(readout, FullReadout):
         rows["More"] = f"evidence readout {readout.flag_key} --html readout.html"
     table = Table.grid(padding=(0, 2))
@@ -177,4 +194,4 @@ def _decision(readout: Readout) -> Table:
 
 def _visible(text: str) -> str:
     """Return text that quotes records so that it cannot control the terminal."""
-    return text if text.isprintable() else ascii(text)
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

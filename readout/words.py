@@ -1,15 +1,15 @@
 """What a readout says in words, the same on the terminal and on the page. `readout.reasons` has the reasons."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
 from contracts.margins import Margin
-from readout.format import ahead, amount, day, duration, label, listed, unit_name
+from readout.format import ahead, amount, day, duration, label, listed, moment, unit_name
 from readout.reasons import of_test, of_variation, reasons
-from readout.result import FullReadout, MetricRow, Proposal, Readout
+from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout
 
 VERDICTS: Final = {
     "better": "better",
@@ -22,21 +22,29 @@ VERDICTS: Final = {
 CHECKS: Final = {
     "split": "Units in the test",
     "answered": "Have an outcome",
-    "fallback": "Fell back to another route",
+    "fallback": "Used a fallback",
     "failure": "Had a call that failed",
+    "cancelled": "Had a call that was cancelled",
     "route_drift": "Ran another route than the flag file names",
     "crossover": "Met more than one variation",
     "variation_mismatch": "Have an outcome that names another variation",
-    "refused": "Records refused or late",
+    "refused": "Records refused, or without an exposure",
     "accounted": "Records without a fate",
 }
-_PROPOSALS: Final = {
+PROOFS: Final = {"shown": "shown", "not_shown": "not shown yet", "broken": "broken"}
+_HEADLINES: Final[Mapping[NextStep, str]] = {
+    "start_canary": "Start the canary of {}",
+    "start_test": "Start the A/B test of {}",
     "expand": "Expand {}",
-    "continue": "Continue the test",
+    "make_default": "Make {} the default",
+    "keep_control": "Keep {control}",
+    "remove_route": "Remove the unused route",
+    "exclude_segment": "Exclude the harmed segment from {}",
     "pause": "Pause the rollout of {}",
     "roll_back": "Roll back {}",
 }
-_ROLES: Final = {"primary": "decides", "guardrail": "guardrail"}
+_CONTINUED: Final = {"internal": "with internal traffic", "canary": "the canary", "ab": "the test"}
+_ROLES: Final = {"primary": "primary", "guardrail": "guardrail"}
 _DAY_S: Final = 86_400
 _NEVER: Final = datetime.max.replace(tzinfo=UTC)
 _OPEN: Final = ("open", "too_few")
@@ -56,12 +64,19 @@ def extent(readout: Readout) -> str:
 
 
 def headline(readout: Readout) -> str:
-    """Return the proposal in one short sentence."""
-    if readout.proposal is None:
-        return "Nothing to compare yet"
-    names = [name for name, theirs in readout.proposals.items() if theirs == readout.proposal]
-    text = _PROPOSALS[readout.proposal].format(listed(names)) if names else "Pause the rollout"
-    ready = _until(readout) if isinstance(readout, FullReadout) and readout.proposal == "continue" else None
+    """Return the next step in one short sentence."""
+    if not isinstance(readout, FullReadout):
+        return "Pause the rollout" if readout.next_step else "Nothing to compare yet"
+    if readout.next_step is None:
+        return "The experiment is offline"
+    if readout.next_step != "continue":
+        names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
+        return _HEADLINES[readout.next_step].format(listed(names), control=readout.control)
+
+    if any(reason.rule == "ended" for reason in readout.reasons if readout.next_steps[reason.variation] == "continue"):
+        return "Wait for the last metric windows"
+    text = f"Continue {_CONTINUED[readout.compared_state]}"
+    ready = _until(readout)
     return f"{text} until about {ahead(ready, readout.as_of)}" if ready and ready != _NEVER else text
 
 
@@ -82,16 +97,19 @@ class Advice(NamedTuple):
     """What to do with one of several variations, and why."""
 
     variation: str
-    proposal: Proposal
+    step: str
     why: str
 
 
 def advice(readout: Readout) -> tuple[str, list[Advice]]:
-    """Return why the proposal is made, and if there are several variations, what to do with each."""
-    if not isinstance(readout, FullReadout) or len(readout.proposals) == 1:
+    """Return why the step is proposed, and if there are several variations, what to do with each."""
+    if not isinstance(readout, FullReadout) or len(readout.next_steps) == 1:
         return summary(readout), []
-    found = [Advice(name, each, " ".join(of_variation(readout, name))) for name, each in readout.proposals.items()]
-    return " ".join([*of_test(readout), *_too_late(readout)]), found if any(each.why for each in found) else []
+    rows = [
+        Advice(name, step or "offline", " ".join(of_variation(readout, name)))
+        for name, step in readout.next_steps.items()
+    ]
+    return " ".join([*of_test(readout), *_too_late(readout)]), rows if any(each.why for each in rows) else []
 
 
 def _too_late(readout: FullReadout) -> list[str]:
@@ -105,8 +123,10 @@ def _too_late(readout: FullReadout) -> list[str]:
 def _until(readout: FullReadout) -> datetime | None:
     """Return when all will be known that a decision waits for; the end of time if that is not foreseeable.
 
-    None if it waits for nothing.
+    None if it waits for nothing, or for something else than more units.
     """
+    if readout.compared_state != "ab" or any(proof.status != "shown" for proof in readout.proofs):
+        return None
     times = [row.ready_at or _NEVER for row in _undecided(readout, _OPEN)]
     times += [readout.needed.ready_at or _NEVER] if readout.needed else []
     times += [readout.runs_until] if readout.runs_until else []
@@ -132,6 +152,10 @@ def unknowns(readout: FullReadout) -> Iterator[Unknown]:
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
         if row.problem:
             known = "not read"
+        elif readout.next_steps[row.variation] == "keep_control":
+            known = "not in this test"
+        elif row.is_provisional:
+            known = "in the test"
         elif row.ready_at:
             known = ahead(row.ready_at, readout.as_of)
         elif not row.units or not row.control_units:
@@ -147,7 +171,7 @@ def margins(readout: FullReadout) -> list[str]:
     if not rows:
         return []
     found = [f"{row.name} {margin}" for row in rows if (margin := _holding(row))]
-    default = "Where the flag file names no margin, a metric may be 10 % worse, but only while no harm is shown."
+    default = "Where the flag file names no margin, a metric may be 10% worse, but only while no harm is shown."
     return [default, *([f"The smallest margins that hold today: {listed(found)}."] if found else [])]
 
 
@@ -174,7 +198,8 @@ def _worst(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRo
 def _undecided(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
     """Yield the metrics with one of these verdicts that count for a decision and could be worse than is allowed."""
     for row in readout.metrics:
-        counts = row.role != "other" and readout.proposals[row.variation] in {"continue", "pause"}
+        is_undecided = readout.next_steps[row.variation] in {"continue", "pause", "start_test", "keep_control"}
+        counts = row.role != "other" and is_undecided and readout.compared_state != "internal"
         if counts and row.verdict in verdicts and (row.could_lose is None or row.could_lose >= row.allowed.amount):
             yield row
 
@@ -188,6 +213,17 @@ def _worse(row: MetricRow, change: float | None) -> str:
     return amount(min(max(worst, 0), 1) if row.kind == "proportion" else worst, row.kind)
 
 
+def verdict(readout: FullReadout, row: EffectRow) -> str:
+    """Return the verdict on a metric; before the test, only harm is in question."""
+    if readout.compared_state == "internal":
+        return "no values" if isinstance(row, MetricRow) and row.value is None else "has values"
+    if readout.compared_state == "canary" and row.verdict in _OPEN and row.effect is not None:
+        return "no harm shown"
+    if readout.next_steps[row.variation] in {"keep_control", "remove_route"} and row.verdict == "open":
+        return "not shown"
+    return VERDICTS[row.verdict]
+
+
 def units(of: int, known: float) -> str:
     """Return how many units a value rests on, and of how many if some have none."""
     with_value = round(of * known)
@@ -199,43 +235,36 @@ def notes(row: MetricRow) -> str:
     found = [
         _ROLES.get(row.role),
         f"by {row.unit}" if row.unit else None,
-        f"after {duration(row.window)}" if row.window > _DAY_S else None,
+        f"after {duration(row.window)}" if row.window > _DAY_S and not row.is_provisional else None,
+        "final analysis" if row.is_final else None,
+        f"{row.uncovered_units:,} units not covered" if row.uncovered_units else None,
         "chosen after the start" if row.chosen_later else None,
     ]
     return ", ".join(filter(None, found))
 
 
-def problems(readout: FullReadout) -> list[str]:
-    """Say why metrics have no value whose table cannot be read, and what was deleted.
+def remarks(readout: Readout) -> list[str]:
+    """Say what a reader should know about the units that count: what is left out, corrected or missing."""
+    corrections = [
+        f"Edited afterwards, around {moment(each.at)} UTC, with effect on the past. {each.text}."
+        for each in readout.timeline.milestones
+        if each.kind == "correction"
+    ]
+    if not isinstance(readout, FullReadout):
+        return [*readout.notes, *corrections]
 
-    Metrics with the same fault share a sentence.
-    """
-    found: dict[str, dict[str, None]] = {}
+    unread: dict[str, dict[str, None]] = {}  # the proofs name those of deciding metrics
     for row in readout.metrics:
-        if row.problem:
-            found.setdefault(row.problem, {})[label(row.name).lower()] = None
-    return [*(f"No figures for {listed(names)}: {why}." for why, names in found.items()), *readout.deleted]
+        if row.problem and row.role == "other":
+            unread.setdefault(row.problem, {})[label(row.name).lower()] = None
+    problems = [f"No figures for {listed(names)}: {why}." for why, names in unread.items()]
+    return [*readout.notes, *corrections, *problems, *readout.deleted]
 
 
 def segments(readout: FullReadout) -> str:
     """Say in which segments a variation is shown to be worse than control."""
+    harmed = [(row.attribute, row.value, row.variation) for row in readout.segments if row.verdict == "worse"]
+    harmed += [(harm.attribute or "", harm.value, harm.variation) for harm in readout.harms if harm.kind == "segment"]
     several = len(readout.proposals) > 1
-    harmed = [
-        f"{row.attribute} {row.value}" + (f" with {row.variation}" if several else "")
-        for row in readout.segments
-        if row.verdict == "worse"
-    ]
-    return f"Harmed: {listed(harmed)}" if harmed else "No segment is shown to be harmed"
-
-
-def trust(readout: FullReadout) -> str:
-    """Say in one or two sentences how far the evidence carries."""
-    broken = [CHECKS[check.name].lower() for check in readout.checks if not check.ok]
-    unfit = dict.fromkeys(label(row.name).lower() for row in readout.metrics if row.verdict == "unfit")
-    if readout.grade == "blocked":
-        return f"No. Fix this first: {listed(broken)}."
-    if unfit:
-        return f"Not for {listed(unfit)}: values are missing."
-    if broken:
-        return f"Yes, with a reservation. The variations differ in this: {listed(broken)}."
-    return "Yes. No check has found anything against it."
+    names = {f"{attribute} {value}" + (f" with {name}" if several else ""): None for attribute, value, name in harmed}
+    return f"Harmed: {listed(names)}" if names else "No segment is shown to be harmed"

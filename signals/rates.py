@@ -36,8 +36,8 @@ from signals.signal import Signal
 from signals.spans import SLOWLY, Look, Rates, judged, means, shares, spans
 from signals.windows import STEP, Floats, Sightings, by_unit, each_once, together, without_outliers
 from sinks.formats.arrays import Booleans, Coded, entries
+from sinks.query.metrics import aggregated
 from sinks.query.sql_text import literal
-from sinks.query.unit_views import aggregated
 
 LATEST: Final = HOUR
 """How long metrics wait for outcomes that are published late, in µs; then nobody uses the flag any more."""

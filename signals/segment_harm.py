@@ -26,8 +26,9 @@ from signals.signal import Signal
 from signals.windows import Floats, Sightings, together
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.flag_views import view_name
+from sinks.query.metrics import aggregated, as_counted
 from sinks.query.sql_text import literal, quoted
-from sinks.query.unit_views import aggregated, as_counted, units_query
+from sinks.query.unit_views import units_query
 from sinks.views import reading
 
 LOOK: Final = HOUR

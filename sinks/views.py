@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from string import Template
 from typing import Final, TypeVar
@@ -32,11 +33,13 @@ from sinks.committing.commit import MARKER
 from sinks.committing.lineage import read_lake
 from sinks.formats import version_1
 from sinks.formats.tables import TABLES, day_of
+from sinks.population.view import create_comparison_views
 from sinks.query.flag_views import flag_views
+from sinks.query.metrics import names_alone
 from sinks.query.open_events import segments_dataset
 from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
-from sinks.query.unit_views import names_alone, open_units_query
+from sinks.query.templates import render
 from sinks.query.view_tables import contract_tables, manifest_tables, range_table
 from sinks.storage import WAY_OUT, Storage, is_bucket, location_of, open_storage
 from sinks.warehouse.views import add_tables
@@ -63,7 +66,7 @@ _VIEWS: Final = Template((Path(__file__).parent / "query" / "views.sql").read_te
         "fate = 'refused' AND reason = {}", [*(each for each in REASONS if each not in UNJOINED_REASONS), "rerouted"]
     ),
     marked=_counts("list_contains(flags, {})", MARKS),
-    open_units=open_units_query(),
+    open_units=render("query/open_units.sql"),
 )
 
 
@@ -85,7 +88,7 @@ def connect(  # noqa: PLR0913 - each narrows what is read
     `longest_window` (µs) for a longer window than the lake's contracts have. There is no `account` then, see
     `unaccounted`. `UnknownFlag` if the lake does not know the flag. `since` (µs) leaves out its earlier days.
 
-    Without `flag_views` there are no `metrics_…` and `units_…`, which take most of the time to connect.
+    Without `flag_views` there are no `metrics_…`, `units_…` and `comparison_…`, which take most of the time.
 
     Nothing in it writes to the lake. `LakeError` if there is no lake at the path, `DamagedFile` if a file is not what
     was written, `StorageUnavailable` if the lake cannot be read.
@@ -98,10 +101,7 @@ def connect(  # noqa: PLR0913 - each narrows what is read
         snapshot = take_snapshot(storage, flag, longest_window, since)
         if flag is not None and snapshot.missing:  # otherwise only the queries fail that need such a file
             raise missing_error(storage, snapshot.missing)
-        connection = _open_database(place, snapshot)
-        with _closed_on_error(connection, place):
-            _create_views(connection, place, storage, snapshot, checkpoints, with_flag_views=flag_views)
-        return connection
+        return _connect_to(place, storage, snapshot, checkpoints, with_flag_views=flag_views)
 
     return again(attempt)
 
@@ -181,6 +181,18 @@ def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     if "TProtocolException" in text:  # DuckDB does not say in which file
         return DamagedFile(f"{_damaged(place) or 'a table file'} is damaged; {WAY_OUT}")
     return EvidenceError(text)
+
+
+def _connect_to(
+    place: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
+) -> duckdb.DuckDBPyConnection:
+    connection = _open_database(place, snapshot)
+    with _closed_on_error(connection, place):
+        _create_views(connection, place, storage, snapshot, checkpoints, with_flag_views=with_flag_views)
+        if with_flag_views:
+            reconnect = partial(_connect_to, place, storage, snapshot, checkpoints, with_flag_views=False)
+            create_comparison_views(connection, snapshot.versions_by_flag, reconnect)
+    return connection
 
 
 def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
@@ -264,7 +276,7 @@ def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot
         # Which events these are is worth a look only if some facts have lost theirs.
         has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
         by_unit = {*connection.sql(names_alone(f"({unit_events})")).fetchall()} if has_lost else None
-    for statement in flag_views(snapshot.contracts, by_unit):
+    for statement in flag_views(snapshot.versions_by_flag, by_unit):
         connection.execute(statement)
 
 

@@ -1,8 +1,7 @@
 """Reads from the lake what became of one unit."""
-# ruff: noqa: S608 - SQL is composed of our own texts; the unit is a parameter
 
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,19 +11,19 @@ import msgspec
 from contracts.errors import UnknownUnit
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from contracts.placement import murmur2_partition
-from contracts.times import format_time
+from contracts.times import format_time, to_datetime
 from readout.observed import ordered
-from readout.population import Population, flag_keys
+from readout.unit.entry import UnitEntry
 from readout.unit.result import MetricOfUnit, PathOfUnit, RecordOfUnit, UnderFlag, Window
-from readout.unit.words import caveats, why_not
+from readout.unit.words import CAVEATS, NO_FLAG, caveats, why_not
 from sinks.committing.lineage import newest_manifests
-from sinks.query.sql_text import quoted
-from sinks.query.unit_views import has_ended
+from sinks.population.history import History, flag_keys
+from sinks.query.duplicates import UNIT_EVENT_KEY
 from sinks.storage import open_storage
 from sinks.views import reading
 
 _HERE: Final = Path(__file__).parent
-_RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8")
+_RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
 _WINDOWS: Final = (_HERE / "windows.sql").read_text(encoding="utf-8")
 _ALIKE: Final = """
     WITH units AS (
@@ -46,7 +45,7 @@ Row = Mapping[str, Any]
 
 def path_of(lake: str | Path, unit: str) -> PathOfUnit:
     """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
-    with reading(lake, lambda connection: path_in(connection, unit)) as path:
+    with reading(lake, lambda connection: path_in(connection, unit), flag_views=False) as path:
         if not path.flags:
             raise UnknownUnit(about_unknown(lake, unit))
         return path
@@ -78,63 +77,65 @@ def _under_flag(
 ) -> UnderFlag:
     records = msgspec.convert(rows, list[RecordOfUnit])
     if flag_key is None:
-        return UnderFlag(flag_key=None, counts_as=None, why=why_not([], records, None), records=records)
-    population = Population.read(connection, flag_key, unit_id=unit)
-    lengths = {each.contract.version: _span(each.contract.window_us) for each in population.versions}
+        return UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records)
+
+    history = History.read(connection, flag_key)
+    lengths = {each.contract.version: _span(each.contract.window_us) for each in history.versions}
     ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in windows]
     found = [msgspec.convert({**row, "end": end}, Window) for row, end in zip(windows, ends, strict=True)]
 
-    metrics = [each for each in ordered(population.contract) if isinstance(each, Metric)]
-    values = ", ".join(quoted(population.columns[each.name]) for each in metrics)
-    ended = ", ".join(f"coalesce({has_ended(each)}, false)" for each in metrics)
-    counted = _rows(
-        connection,
-        f"SELECT variation, window_start, answered, [{values}] AS metrics, [{ended}] AS ended FROM population",
-    )
-    if not counted:
-        why = why_not(found, records, population.epoch)
+    entry = UnitEntry.read(connection, history, unit)
+    if entry.variation is None:
+        why = why_not(found, records, entry.reason_against)
         return UnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=found, records=records)
-    (row,) = counted
-    events_since, _ = population.deleted_until()
-    window = next(each for each in found if (each.variation, each.start) == (row["variation"], row["window_start"]))
-    answered = row["answered"] or any((each.fate, each.kind) == ("by_unit", "outcome") for each in records)
+
+    events_since = to_datetime(entry.population.horizon.events_since)
+    answered = entry.has("answered") or any((each.fate, each.kind) == ("by_unit", "outcome") for each in records)
+    is_open = entry.entered_at + _span(history.contract.window_us) > entry.known_until
+    marks = [mark for mark in CAVEATS if entry.has(mark)]
+    metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric)]
     return UnderFlag(
         flag_key=flag_key,
-        counts_as=window.variation,
-        why=caveats(window, answered=answered, events_since=events_since),
+        counts_as=entry.variation,
+        why=caveats(
+            marks,
+            entry.variation,
+            answered=answered,
+            is_open=is_open,
+            events_since=events_since if entry.entered_at < events_since else None,
+        ),
         windows=found,
-        metrics=[
-            MetricOfUnit(
-                name=metric.name,
-                kind=metric.kind,
-                unit=metric.unit,
-                value=value,
-                known=window.start + _span(metric.window_us),
-                is_known=is_known,
-                problem=population.unread.get(metric.name),
-                records=[
-                    msgspec.convert(each, RecordOfUnit).place
-                    for each in _decisive(metric, [each for each in rows if _reads(metric, each, window)])
-                ],
-                is_deleted=window.start < events_since and value is None and metric.table is None,
-            )
-            for metric, value, is_known in zip(metrics, row["metrics"], row["ended"], strict=True)
-        ],
+        metrics=[_metric_of_unit(metric, entry, rows) for metric in metrics],
         records=records,
     )
 
 
-def _reads(metric: Metric, row: Row, window: Window) -> bool:
+def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
+    value, is_known = entry.value(metric)
+    exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
+    read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry.entered_at)]
+    horizon = entry.population.horizon
+    return MetricOfUnit(
+        name=metric.name,
+        kind=metric.kind,
+        unit=metric.unit,
+        value=value,
+        known=entry.entered_at + _span(metric.window_us),
+        is_known=is_known,
+        problem=horizon.unread.get(metric.name),
+        records=[msgspec.convert(row, RecordOfUnit).place for row in _decisive(metric, read)],
+        is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
+    )
+
+
+def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
     """Return whether a metric reads a record of the unit; those of its customer, for example, are not among them."""
     named = row["guardrail"] if metric.reads == "guardrail" else row["event"]
     return (
         metric.unit is None
-        and row["fate"] in {"joined", "open", "by_unit"}
+        and row["is_counted"]
         and (row["kind"], named) == (metric.reads, metric.event)
-        and row["variation"] in {None, window.variation}
-        and not row["mismatched"]
-        and row["window_start"] in {None, window.start}
-        and -_span(ALLOWED_EARLINESS) <= row["time"] - window.start < _span(metric.window_us)
+        and -_span(ALLOWED_EARLINESS) <= row["time"] - entered_at < _span(metric.window_us)
         and (metric.field is None or metric.field in (row["values"] or {}))
     )
 
@@ -170,7 +171,7 @@ def about_unknown(lake: str | Path, unit: str) -> str:
     partition = int(murmur2_partition([unit], max(topic.partitions for topic in topics))[0])
     if partition not in {each.partition for each in manifests}:
         return f"{nothing}: its partition, {partition}, has no checkpoint yet; see: evidence status"
-    with reading(lake, lambda connection: _rows(connection, _ALIKE, unit=unit)) as alike:
+    with reading(lake, lambda connection: _rows(connection, _ALIKE, unit=unit), flag_views=False) as alike:
         if alike:
             return f"{nothing}; similar ones: {', '.join(row['unit_id'] for row in alike)}"
     since = max((horizon.events_since for each in manifests for horizon in each.horizons.values()), default=0)

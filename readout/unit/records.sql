@@ -3,34 +3,50 @@ WITH found AS (
     SELECT
         'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
         fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile,
-        fallback_used, failed, guardrail, severity, confirmed, trace_id
+        fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum
     FROM events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'open' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
-        model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed, trace_id
+        model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum
     FROM open_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'unjoined' AS fate, reason, topic, partition, "offset", event_time AS time, flag_key, variation,
         -- Of a published event; NULL if it is in an envelope.
-        TRY(json_extract_string(value, '$.event')) AS event, TRY(json_extract_string(value, '$.traceId')) AS trace_id
+        coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
+        TRY(json_extract_string(value, '$.traceId')) AS trace_id,
+        kind, "values", model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed,
+        event_id, checksum
     FROM unjoined
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
-        confirmed
+        confirmed, row_number() OVER (PARTITION BY $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy
     FROM unit_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT 'refused' AS fate, reason, topic, partition, "offset", record_time AS time, flag_key, variation
     FROM refused
     WHERE unit_id = $unit
+),
+judged AS (
+    -- Of the copies of an event, metrics read the first.
+    SELECT
+        *,
+        fate <> 'refused' AND reason IS DISTINCT FROM 'duplicate' AND NOT coalesce(
+            is_copy,
+            coalesce(event_id, checksum::VARCHAR) IS NOT NULL AND row_number() OVER (
+                PARTITION BY flag_key, kind, coalesce(event_id, time || ' ' || checksum)
+                ORDER BY time, reason NULLS FIRST, "offset"
+            ) > 1
+        ) AS is_counted
+    FROM found
 )
-SELECT found.* REPLACE (coalesce(found.kind, topics.kind) AS kind)
-FROM found
+SELECT judged.* REPLACE (coalesce(judged.kind, topics.kind) AS kind)
+FROM judged
 LEFT JOIN topics USING (topic, partition)
 ORDER BY time, topic, partition, "offset"

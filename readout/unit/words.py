@@ -3,7 +3,7 @@
 Whether it counts in the readout, and why not; then its records and the ends of its metric windows, in order of time.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import count
 from operator import itemgetter
@@ -26,24 +26,26 @@ REASONS: Final[Mapping[str, str]] = {
     "unknown_variation": "names a variation that the flag file does not have",
     "future_timestamp": "has a time in the future",
     "misplaced": "was in the wrong partition",
-    "internal": "met a bug in the worker",
+    "internal": "triggered an internal error",
     "rerouted": "was in the wrong partition, and copied to the right one",
 }
 """What each reason says of a record."""
 
+NO_FLAG: Final = "its records name no flag that the lake knows"
+
 _EXCLUDING: Final[Mapping[str, str]] = {
     "excluded_unit": "it is in an excluded segment, or not in the eligible one",
     "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
-    "wrong_state": "its window began while the experiment was not running",
 }
-"""Marks that keep a unit out of the test: all were decided before a variation ran."""
+"""Marks that keep a unit out of the test: both were decided before a variation ran."""
 
-_CAVEATS: Final[Mapping[str, str]] = {
-    "fallback_contaminated": "a fallback ran in place of the assigned route",
+CAVEATS: Final[Mapping[str, str]] = {
+    "fallback": "a fallback ran in place of the assigned route",
     "route_drift": "something else ran than the flag file names",
     "crossover": "it met another variation later",
-    "variation_mismatch": "a record names another variation and is not in the metrics",
+    "variation_mismatch": "a record names a variation that it was not exposed to, and is not in the metrics",
 }
+"""By column of an entry."""
 
 
 def headline(under: UnderFlag) -> str:
@@ -77,35 +79,29 @@ def yes_or_no(value: float) -> str:
     return {1.0: "yes", 0.0: "no"}.get(value, f"{value:g}")
 
 
-def caveats(window: Window, *, answered: bool, events_since: datetime) -> str:
-    """Say what is special about a unit that counts; often nothing. Events of earlier windows were deleted."""
-    marks = [text for mark, text in _CAVEATS.items() if mark in window.marks]
-    found = [f"{capital(listed(marks))}. It counts all the same."] if marks else []
-    if window.start < events_since:
-        found.append(
-            f"Its records are not here: those from before {day(events_since)} were deleted because of their age."
-        )
+def caveats(
+    marks: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
+) -> str:
+    """Say what is special about a unit that counts; often nothing. `events_since` is given if its events are gone."""
+    sentences = [f"{capital(listed(CAVEATS[mark] for mark in marks))}. It counts all the same."] if marks else []
+    if events_since:
+        deleted = day(events_since)
+        sentences.append(f"Its records are not here: those from before {deleted} were deleted because of their age.")
     elif not answered:
-        found.append(f"Its window of {window.variation} has no outcome{' so far' if window.is_open else ''}.")
-    return " ".join(found)
+        sentences.append(f"Its window of {variation} has no outcome{' so far' if is_open else ''}.")
+    return " ".join(sentences)
 
 
-def why_not(windows: Sequence[Window], records: Sequence[RecordOfUnit], epoch: int | None) -> str:
-    """Say why a unit does not count in the readout, which compares this epoch; None if there is no such flag."""
-    if epoch is None:
-        return "its records name no flag that the lake knows"
-    compared = [window for window in windows if window.epoch == epoch]
-    if compared:
-        first = compared[0]
-        marks = [text for mark, text in _EXCLUDING.items() if mark in first.marks]
-        state = f"its window began in the state {first.state}, and the readout compares the state ab"
-        return marks[0] if marks else state
-    if windows:
-        last = windows[-1]
-        return f"it met {last.variation} in epoch {last.epoch}, and the readout compares epoch {epoch}"
+def why_not(windows: Sequence[Window], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]) -> str:
+    """Say why a unit does not count in the readout. `reason_at` says why an exposure at a time does not."""
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
-    if exposures and exposures[0].fate == "joined":
+    valid = [record.time for record in exposures if record.fate != "refused"]
+    if not windows and exposures and exposures[0].fate == "joined":
         return "its fact was deleted because of its age"
+    if windows and (marks := [text for mark, text in _EXCLUDING.items() if mark in windows[-1].marks]):
+        return marks[0]
+    if windows or valid:
+        return reason_at(max([*valid, *(window.start for window in windows)]))
     if exposures:
         return f"its exposure {REASONS.get(exposures[0].reason or '', 'is not decided yet')}"
     return "it has no exposure, so no variation is known to have run"

@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -102,6 +103,13 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
     contracts = map(stored_contract, names, parallel(storage.read, names))
     wanted = [contract for contract in contracts if flag in {None, contract.flag_key}]
     return sorted(wanted, key=lambda each: (released.get(each.version, -1), used.get(each.version, -1)))
+
+
+def releases_of(storage: Storage, flag: str) -> list[Release]:
+    """Return the releases of one flag, oldest first."""
+    entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage))
+    names = [f"{_RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
+    return [release for release in parallel(partial(_read_release, storage), names) if release.flag_key == flag]
 
 
 def stored_contract(name: str, text: bytes) -> Contract:

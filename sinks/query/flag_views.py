@@ -9,11 +9,12 @@ if that is in lower case: DuckDB ignores case, flag keys do not.
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from contracts.flags import Contract, Metric
 from sinks.formats.tables import FACTS
+from sinks.query.metrics import EventName
 from sinks.query.sql_text import literal, quoted
 from sinks.query.unit_views import units_query
 
@@ -36,15 +37,12 @@ def view_name(kind: str, flag_key: str) -> str:
     return f"{kind}_{flag_key if plain else _suffixed(flag_key)}"
 
 
-def flag_views(contracts: Iterable[Contract], by_unit: Collection[tuple[str, str]] | None) -> Iterator[str]:
+def flag_views(flags: Mapping[str, Sequence[Contract]], by_unit: Collection[EventName] | None) -> Iterator[str]:
     """Yield the statements that create the views of each flag, given all versions of its contract, the newest last.
 
     A metric is defined by the newest version that has it. `by_unit` are kind and name of the events that may name their
     unit alone; None if any may.
     """
-    flags: dict[str, list[Contract]] = {}
-    for contract in contracts:
-        flags.setdefault(contract.flag_key, []).append(contract)
     for flag_key, versions in sorted(flags.items()):
         carried = {metric.name: metric for each in versions for metric in each.fact_metrics}
         measured = {
@@ -57,12 +55,11 @@ def flag_views(contracts: Iterable[Contract], by_unit: Collection[tuple[str, str
             f"SELECT *{values} FROM facts WHERE flag_key = {literal(flag_key)}"
         )
         metrics = {columns[name]: metric for name, metric in measured.items()}
-        alone = [column for column, each in metrics.items() if by_unit is None or (each.reads, each.event) in by_unit]
-        query = units_query(flag_key, versions, metrics, alone)
+        query = units_query(flag_key, versions, metrics, by_unit)
         yield f"CREATE VIEW {quoted(view_name('units', flag_key))} AS {query}"
 
 
-def metric_columns(metrics: Collection[str]) -> dict[str, str]:
+def metric_columns(metrics: Collection[str], taken: Collection[str] = _TAKEN) -> dict[str, str]:
     """Return the column of each metric of a flag: its own name, unless that is taken.
 
     A metric `clean` becomes `metric_clean`, so `metric_clean` becomes `metric_metric_clean`. Metrics that differ only
@@ -71,7 +68,7 @@ def metric_columns(metrics: Collection[str]) -> dict[str, str]:
     alike = Counter(map(_folded, metrics))
     columns = {}
     for name in metrics:
-        column = f"metric_{name}" if re.sub("^(metric_)+", "", _folded(name)) in _TAKEN else name
+        column = f"metric_{name}" if re.sub("^(metric_)+", "", _folded(name)) in taken else name
         columns[name] = column if alike[_folded(name)] == 1 else _suffixed(column)
     return columns
 

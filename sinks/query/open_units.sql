@@ -1,11 +1,11 @@
--- The query of units with an open metric window; unit_views.py fills in columns for attributes.
-
+{# The query of metric windows that have no fact, given the relation that has their exposures. #}
+{% macro open_units(events) %}
 -- A row is a unit of a flag with an open metric window: what is known so far of its earliest one, in the columns of a fact.
 -- The marks mean what they do in facts; variation_mismatch comes when the window closes.
 WITH models AS (
     -- A row is a model name that exposures report. DuckDB compiles a pattern for each row, so each name is checked once.
     SELECT reported.*, NOT regexp_full_match(reported.model_route, routes.model_pattern) AS is_other
-    FROM (SELECT DISTINCT contract_version, variation, model_route FROM source.open_events WHERE kind = 'exposure') AS reported
+    FROM (SELECT DISTINCT contract_version, variation, model_route FROM {{ events }} WHERE kind = 'exposure') AS reported
     JOIN source.routes USING (contract_version, variation)
 ),
 judged AS (
@@ -18,12 +18,12 @@ judged AS (
             OR exposed.retrieval_profile <> routes.retrieval_profile
         ) AS has_drifted,
         exposed.assignment_unit <> rules.unit
-        AND lower(regexp_replace(exposed.assignment_unit, '(_id|Id)$$', '')) <> rules.unit AS is_other_unit,
+        AND lower(regexp_replace(exposed.assignment_unit, '(_id|Id)$', '')) <> rules.unit AS is_other_unit,
         len(exposed.segments) > 0 AND (
             list_has_any(exposed.segments, rules.exclusions)
             OR NOT list_contains(exposed.segments, rules.eligible_segment)
         ) AS is_excluded
-    FROM source.open_events AS exposed
+    FROM {{ events }} AS exposed
     LEFT JOIN models USING (contract_version, variation, model_route)
     LEFT JOIN source.contracts AS rules USING (contract_version)
     LEFT JOIN source.routes USING (contract_version, variation)
@@ -37,7 +37,7 @@ begun AS (
         arg_min(variation, event_time) AS variation,
         min(event_time) AS window_start,
         arg_min(contract_version, event_time) AS contract_version,
-        arg_min(attributes, event_time) AS attributes $texts,
+        arg_min(attributes, event_time) AS attributes,
         any_value(partition) AS partition,
         count(*) AS exposures,
         count(*) FILTER (fallback_used) AS fallbacks,
@@ -71,7 +71,7 @@ SELECT
             coalesce(states.is_wrong, false)
         ]
     ) AS flags,
-    begun.attributes $names,
+    begun.attributes,
     begun.contract_version,
     begun.partition,
     manifests.watermark
@@ -81,3 +81,5 @@ LEFT JOIN source.states
     AND begun.window_start >= states.since
     AND begun.window_start < states.until
 LEFT JOIN manifests USING (partition)
+{% endmacro %}
+{{ open_units("source.open_events") }}

@@ -45,6 +45,13 @@ class Snapshot:
     unaccounted: int
     """The number of records, of all flags, by which the manifests' totals differ from the rows of their files."""
 
+    @property
+    def versions_by_flag(self) -> dict[str, list[Contract]]:
+        flags: dict[str, list[Contract]] = {}
+        for contract in self.contracts:
+            flags.setdefault(contract.flag_key, []).append(contract)
+        return flags
+
 
 @dataclass(frozen=True, slots=True)
 class Selection:

@@ -112,6 +112,42 @@ SELECT
     topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation
 FROM recorded;
 
+-- A row is a valid event that belongs to no fact and repeats none of its window. Formats 1 and 2 did not decode these.
+CREATE VIEW source.unjoined_records AS
+SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values")
+FROM unjoined
+WHERE reason <> 'duplicate' AND kind IS NOT NULL;
+
+-- A row is a valid event that names a flag, however late it came. Rows of a unit with the same `copy` are one event.
+-- Retention deletes rows by `dated_at`.
+CREATE VIEW source.records AS
+WITH keyless AS (
+    -- Formats 1 and 2 stored no duplicate key, so a later copy of such a row is recognised by its content.
+    SELECT flag_key, unit_id, kind, event, variation, event_time FROM events WHERE checksum IS NULL
+),
+without_fact AS (
+    FROM source.open_events
+    UNION ALL BY NAME
+    FROM source.unjoined_records
+),
+every_record AS (
+    SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values") FROM events
+    UNION ALL BY NAME
+    FROM without_fact ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
+)
+SELECT
+    flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, attributes, segments, assignment_unit,
+    model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
+    window_start,
+    coalesce(window_start, event_time) AS dated_at,
+    CASE
+        WHEN event_id IS NOT NULL THEN hash(kind, event_id)
+        WHEN checksum IS NOT NULL THEN hash(kind, event_time, checksum)
+        WHEN window_start IS NOT NULL THEN hash(kind, "offset")  -- the join has removed its copies
+        ELSE hash(kind, event_time, event, guardrail, variation, "values")
+    END AS copy
+FROM every_record;
+
 -- A row is an exposure whose metric window is still open.
 CREATE VIEW exposures_open AS
 SELECT

@@ -8,6 +8,7 @@ import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +46,8 @@ def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tm
     shutil.copytree(lake, grown)
     before = json.loads(readout(grown, "--json", "--save", str(state)))
     assert_fields_kept("readout", [before])
-    later = written(tmp_path / "later", experiment(2_000, control=0.9, candidate=0.1, seed=2))
+    others = [replace(unit, name=f"later {unit.name}") for unit in experiment(2_000, control=0.9, candidate=0.1)]
+    later = written(tmp_path / "later", others)
     for file in (later / "tables" / "facts").rglob("*.parquet"):  # of a partition that had no facts before
         target = grown / "tables" / "facts" / file.parent.name / f"{file.name}.later.parquet"
         target.parent.mkdir(exist_ok=True)
@@ -77,7 +79,7 @@ def _as_partition(file: Path, target: Path, partition: int) -> None:
 
 
 def test_the_terminal_shows_the_proposal_first(lake: Path) -> None:
-    assert "Expand candidate" in readout(lake).splitlines()[2]
+    assert "Expand candidate" in readout(lake).splitlines()[3]
 
 
 def on_terminal(found: Any, width: int) -> str:
@@ -114,7 +116,7 @@ def test_a_rollback_signal_of_the_last_day_comes_first(lake: Path, tmp_path: Pat
     shutil.copytree(lake, harmed)
     signal = SIGNAL.model_copy(update={"flag_key": "answers", "time": now})
     SignalStore(open_storage(str(harmed))).add(signal)
-    first, what, *_, proposal, why = readout(harmed, "--html", str(tmp_path / "page.html")).splitlines()[:8]
+    first, what, *_, proposal, why = readout(harmed, "--html", str(tmp_path / "page.html")).splitlines()[:9]
     assert (first.partition(",")[0], what) == ("Rollback signal", signal.summary)
     assert (proposal, why.partition(".")[0]) == (
         "Pause the rollout of candidate",

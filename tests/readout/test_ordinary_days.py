@@ -80,7 +80,7 @@ def test_bad_outcomes_that_one_variation_loses(tmp_path):
 
     _, found, why = proposal(tmp_path, SOLVED, outcomes)
     assert found == "pause"
-    assert "of candidate's units have no value for solved, 0 % of control's: was the field renamed?" in why
+    assert "of candidate's units have no value for solved, 0% of control's: was the field renamed?" in why
 
 
 def test_a_service_of_one_variation_that_leaves_out_false(tmp_path):
@@ -116,16 +116,17 @@ def test_a_release_that_renames_a_field_and_trebles_the_cost(tmp_path):
 REFUND = "    refund: {event: refunded, field: amount, kind: mean, aggregate: sum, window: 1h, goal: decrease}\n"
 
 
-@pytest.mark.parametrize("missing", ["", "missing: 0, "])
-def test_refunds_that_treble(tmp_path, missing):
+@pytest.mark.parametrize(("missing", "expected"), [("", "continue"), ("missing: 0, ", "pause")])
+def test_refunds_that_treble(tmp_path, missing, expected):
     def outcomes(variation, part, day):
         yield "done", {"solved": day.happens(0.6 if variation == "control" else 0.7)}
         if day.happens(0.05 if variation == "control" else 0.15):
             yield "refunded", {"amount": day.cost(20)}
 
     metrics = SOLVED + REFUND.replace("window", f"{missing}window")
-    found = proposal(tmp_path, metrics, outcomes, guardrails=["refund"])[1]
-    assert found == "pause"
+    _, found, why = proposal(tmp_path, metrics, outcomes, guardrails=["refund"])
+    assert found == expected
+    assert ("Count over all units instead, with missing: 0" in why) == (not missing)
 
 
 def test_every_call_of_the_candidate_fails(tmp_path):
@@ -135,7 +136,7 @@ def test_every_call_of_the_candidate_fails(tmp_path):
 
     found, what, why = proposal(tmp_path, SOLVED, outcomes, units=2_400, failed="candidate")
     assert what == "pause"
-    assert "100 % of candidate's units have no value for solved" in why
+    assert "100% of candidate's units have no value for solved" in why
     assert found.metrics[0].value is None
 
 

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from cli.main import main
-from contracts.comparison import Arm
+from contracts.comparison import Arm, half_width
+from contracts.flags import load_contract
 from contracts.margins import Margin
-from readout.plan import Design, Figures, plan, smallest_change, units_to_show
-from readout.statistics import effect_of
+from readout.plan import Design, Figures, Yield, plan, smallest_change, units_to_show
 from tests.commands import run
 from tests.contracts.records import CONTRACT, EXAMPLE
 from tests.readout.lakes import FLAG, experiment, written
@@ -34,7 +34,7 @@ def test_about_half_of_the_tests_show_a_change_at_the_planned_size() -> None:
     assert units is not None
     shares = rng.binomial(units // 2, [0.114, 0.134], (1_000, 2)) / (units // 2)
     arms = [[Arm(units // 2, share, share * (1 - share)) for share in pair] for pair in shares.tolist()]
-    shown = [effect_of(*pair, DESIGN.tuned_to, DESIGN.alpha, rare=1).low > 0 for pair in arms]
+    shown = [b.value - a.value > half_width(a, b, DESIGN.tuned_to, DESIGN.alpha, rare=1) for a, b in arms]
     assert 0.4 < np.mean(shown) < 0.6
 
 
@@ -51,16 +51,37 @@ def test_a_rare_event_takes_as_long_as_it_takes_to_miss_it() -> None:
 def test_the_plan_counts_units_without_a_value_and_the_metric_window() -> None:
     arms = {"resolved": Arm(900, 0.64, 0.2304)}
     found = plan(
-        CONTRACT, Figures(arms, {"control": 1_000, "candidate": 1_000}, 1_000), Margin(0.02, is_relative=False)
+        CONTRACT,
+        Figures(arms, {"control": 1_000, "candidate": 1_000}, 1_000, {"resolved": Yield(0.9, 0.9)}),
+        Margin(0.02, is_relative=False),
     )
     resolved, corrected, latency, *_ = found.metrics
     complete = plan(CONTRACT, Figures(arms, {"control": 900, "candidate": 900}, 1_000), Margin(0.02, is_relative=False))
     assert complete.metrics[0].units is not None
-    assert resolved.units == pytest.approx(complete.metrics[0].units / 0.9, abs=1)
+    assert resolved.units == pytest.approx(complete.metrics[0].units / 0.9, abs=2)
     assert resolved.days == -(-resolved.units // 1_000) + 1, "the last outcome may come a day later"
     assert (corrected.units, found.slowest) == (None, "resolved")
     assert found.minimum_units == pytest.approx(resolved.units / 2, abs=1)
     assert latency.change == Margin(0.1, is_relative=True), "points are no change of a latency"
+
+
+def test_the_metric_with_the_longest_wait_takes_longest() -> None:
+    contract = load_contract(EXAMPLE.replace("aggregate: any, window: 24h", "aggregate: any, window: 30d"), "f.yaml")
+    arms = {"resolved": Arm(0, 0.6, 0.24), "human_correction": CORRECTED}
+    found = plan(contract, Figures(arms, {}, 10_000), Margin(0.02, is_relative=False))
+    assert found.slowest == "human_correction"
+    assert found.minimum_units == pytest.approx(found.metrics[0].units / 2, abs=1)
+
+
+@pytest.mark.parametrize(("lately", "times"), [(0.1, 1), (0.05, 2), (0, None)])
+def test_customers_who_only_return_add_no_values(lately: float, times: int | None) -> None:
+    def units(gives: Yield) -> int | None:
+        figures = Figures(
+            {"resolved": Arm(50, 0.6, 0.24)}, {"control": 500, "candidate": 500}, 100, {"resolved": gives}
+        )
+        return plan(CONTRACT, figures, Margin(0.02, is_relative=False)).metrics[0].units
+
+    assert units(Yield(0.1, lately)) == (times and pytest.approx(times * units(Yield(0.1, 0.1)), rel=0.01))
 
 
 @pytest.fixture

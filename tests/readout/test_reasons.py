@@ -1,73 +1,13 @@
 """What people read first: what to do, why, how bad it could still be, and when it will be known."""
 
-from datetime import timedelta
-
 import pytest
 from rich.console import Console
 
-from contracts.comparison import Arm
 from readout import words
-from readout.observed import INCIDENTS, Observed, Sample
-from readout.readout import readout
 from readout.terminal import rendered
 from readout.web.page import page
 from readout.words import margins, unknowns
-from tests.readout.lakes import BEGIN
-
-METRICS = {"solved": "increase", "reopened": "decrease", "refunds": "decrease", "cost": "decrease"}
-GUARDRAILS = "[reopened, refunds]"
-
-
-def a_readout(shares, *, units=10_000, control="control", days=10, known=None, more="", margins=None, absent=()):
-    """Return the readout of a test in which these shares of each variation's units had a yes, by metric.
-
-    Control has 60 % solved, and 10 % of the others. `known` are the shares of units with a value, by metric. `absent`
-    are variations without any unit.
-    """
-    names = [*dict.fromkeys([control, *shares])]
-    kinds = "\n".join(
-        f"    {name}: {{event: done, field: {name}, kind: proportion, aggregate: last, window: 1d, goal: {goal}"
-        f"{f', margin: {margins[name]}' if name in (margins or {}) else ''}}}"
-        for name, goal in METRICS.items()
-    )
-    routes = ", ".join(f"{name}: {{modelRoute: a}}" for name in names)
-    text = (
-        f"flag:\n  key: route\n  type: json\n  variations: {{{routes}}}\n"
-        f"experiment:\n  key: test\n  control: {control}\n  decisionDate: 2026-06-29\n{more}"
-        f"  primaryMetric: solved\n  guardrailMetrics: {GUARDRAILS}\n  metrics:\n{kinds}\n"
-    )
-
-    def sample(variation, metric):
-        yes = {"solved": 0.6, **shares.get(variation, {})}.get(metric, 0.1)
-        count = round(units * (known or {}).get(metric, 1)) if variation != control else units
-        return Sample(Arm(count, yes, yes * (1 - yes)) if count else None, units, count)
-
-    present = [name for name in names if name not in absent]
-    of_metrics = {metric: {name: sample(name, metric) for name in present} for metric in METRICS}
-    counts = dict.fromkeys(present, units)
-    return readout(
-        Observed(
-            flag_key="route",
-            epoch=1,
-            as_of=BEGIN + timedelta(days=days),
-            contract=text,
-            chosen_later=["cost"],
-            units=counts,
-            lately=counts,
-            first=BEGIN,
-            last=BEGIN + timedelta(days=days),
-            metrics=of_metrics,
-            clean=of_metrics["solved"],
-            trend=dict.fromkeys(METRICS, ()),
-            stopped={},
-            segments=(),
-            marks={"answered": counts, **{mark: {} for mark in INCIDENTS.values()}},
-            refused={},
-            unaccounted=0,
-            signals=(),
-            sql="SELECT 1",
-        )
-    )
+from tests.readout.observations import a_readout
 
 
 def on_terminal(found, width=120):
@@ -87,7 +27,7 @@ BETTER = {"solved": 0.7}
             BETTER,
             {"units": 100_000},
             "Expand candidate",
-            "Better on solved (+10.0 points). No guardrail metric can be worse than is allowed.",
+            "Better on solved (+10.0 points). Every guardrail metric is within its margin.",
             id="a winner",
         ),
         pytest.param(
@@ -101,15 +41,15 @@ BETTER = {"solved": 0.7}
             {"cost": 0.05},
             {"units": 100_000},
             "Continue the test",
-            "As good on solved, but not shown to be better. Better on cost (−5.0 points): if that is reason enough, "
-            "give solved a margin.",
+            "No difference is shown on solved (0.0 points so far). Better on cost (−5.0 points): if that is reason "
+            "enough, give solved a non-inferiority margin.",
             id="as good and cheaper",
         ),
         pytest.param(
             {"cost": 0.05},
             {"units": 100_000, "margins": {"solved": 0.02}},
             "Expand candidate",
-            "As good on solved, and better on cost (−5.0 points). No guardrail metric can be worse than is allowed.",
+            "As good on solved, and better on cost (−5.0 points). Every guardrail metric is within its margin.",
             id="as good within a margin, and cheaper",
         ),
         pytest.param(
@@ -130,8 +70,7 @@ BETTER = {"solved": 0.7}
             BETTER,
             {"known": {"reopened": 0.5, "refunds": 0.5}},
             "Pause the rollout of candidate",
-            "50 % of candidate's units have no value for reopened and refunds, 0 % of control's: "
-            "was the field renamed?",
+            "50% of candidate's units have no value for reopened and refunds, 0% of control's: was the field renamed?",
             id="values are missing",
         ),
         pytest.param(
@@ -146,7 +85,8 @@ BETTER = {"solved": 0.7}
             BETTER,
             {"units": 100_000, "more": "  minimumDays: 14\n"},
             "Continue the test until about 22 June",
-            "Better on solved (+10.0 points). The days that the flag file asks for (minimumDays) end on 22 June.",
+            "The primary metric is known for 10.0 days of entry; minimumDays is reached around 22 June. "
+            "Better on solved (+10.0 points). Every guardrail metric is within its margin.",
             id="too few days",
         ),
     ],
@@ -159,7 +99,7 @@ def test_the_proposal_and_its_reasons_in_words(share, more, headline, why):
 def test_each_variation_has_its_own_advice():
     found = a_readout({"fast": {"solved": 0.5}, "large": BETTER, "larger": {"cost": 0.05}}, units=100_000)
     _, advice = words.advice(found)
-    assert [(each.variation, each.proposal) for each in advice] == [
+    assert [(each.variation, each.step) for each in advice] == [
         ("fast", "roll_back"),
         ("large", "expand"),
         ("larger", "continue"),
@@ -176,8 +116,8 @@ def test_what_holds_for_all_variations_is_said_once():
 def test_what_is_not_known_yet_is_said_once_for_the_variation_that_could_be_worst():
     found = a_readout({"small": {"refunds": 0.102}, "large": BETTER})
     reopened, refunds = unknowns(found)
-    assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0 %")
-    assert float(refunds.could_be.split()[0]) > 11
+    assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
+    assert float(refunds.could_be.rstrip("%")) > 11
     assert refunds.known == "24 June"
     assert words.headline(found) == "Continue the test until about 24 June"
 

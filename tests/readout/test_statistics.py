@@ -3,12 +3,26 @@
 import math
 
 import numpy as np
+import pyarrow as pa
 import pytest
 
-from benchmarks.proposals import KINDS, SPLITS, share_of_alarms
-from contracts.comparison import FIXED, Arm, boundary, half_width, quantile_arm, ratio_arm
-from readout.population import Part, arm
-from readout.statistics import ALPHA, differ, effect_of, shared_alpha, split_p_value, uneven
+from benchmarks.intervals import KINDS, SPLITS, false_verdicts, units_for_power
+from contracts.comparison import FIXED, Arm, boundary, half_width, quantile_arm, weighted_quantile
+from readout.observing.samples import sample_of
+from readout.statistics import Budget, Effect, differ, effect_of, mean_reaches, split_p_value, uneven
+from sinks.population.cohort import Values
+
+ALPHA = 0.05
+
+
+def effect(control: Arm, treatment: Arm, tuned_to: int, alpha: float = ALPHA, rare: float = 0.0) -> Effect:
+    errors = boundary(control.count + treatment.count, tuned_to, alpha)
+    return effect_of(*mean_reaches(control, treatment, errors, rare))
+
+
+def values_of(total, size=None, calls=None) -> Values:
+    everyone = np.ones(len(total), bool)
+    return Values(everyone, everyone, np.asarray(total, float), size, calls)
 
 
 def proportion(yes: int, count: int) -> Arm:
@@ -16,18 +30,13 @@ def proportion(yes: int, count: int) -> Arm:
     return Arm(count, share, share * (1 - share) * count / (count - 1))
 
 
-def mean(values: np.ndarray[tuple[int], np.dtype[np.float64]]) -> Arm:
-    return Arm(len(values), float(values.mean()), float(values.var(ddof=1)))
-
-
 def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: int) -> Arm:
-    """Return the arm of 3,000 units, from the sums of their values, of the squares and of the products."""
-    arms = [
-        Arm(3_000, total / 3_000, (squares - total**2 / 3_000) / 2_999) for total, squares in (numerators, denominators)
-    ]
-    arm = ratio_arm(*arms, covariance=(products - numerators[0] * denominators[0] / 3_000) / 2_999)
-    assert arm is not None
-    return arm
+    """Return the arm of 3,000 units that have these sums of their values, of the squares and of the products."""
+    means = np.array([numerators[0], denominators[0]]) / 3_000
+    covariances = np.array([[numerators[1], products], [products, denominators[1]]]) / 3_000 - np.outer(means, means)
+    independent = np.tile([[1, 1], [1, -1], [-1, 1], [-1, -1]], (750, 1))
+    total, size = (means + independent @ np.linalg.cholesky(covariances).T).T
+    return sample_of(values_of(total, size), np.ones(3_000)).arm
 
 
 @pytest.mark.parametrize(
@@ -47,8 +56,8 @@ def ratio(numerators: tuple[int, int], denominators: tuple[int, int], products: 
 )
 def test_intervals_equal_growthbooks(control: Arm, treatment: Arm, interval: tuple[float, float]) -> None:
     """From `SequentialTwoSidedTTest` of gbstats 0.8.0, which has no common variance and so may be a little narrower."""
-    found = effect_of(control, treatment, tuned_to=5_000)
-    assert (found.low, found.high) == pytest.approx(interval, abs=3e-4)
+    found = effect(control, treatment, tuned_to=5_000)
+    assert (found.absolute.low, found.absolute.high) == pytest.approx(interval, abs=3e-4)
 
 
 def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
@@ -71,9 +80,9 @@ def test_the_width_equals_tea_tastings_in_standard_errors() -> None:
 def test_the_relative_interval_ends_where_a_scaled_control_would_equal_the_treatment(sign: int) -> None:
     """Without a change, both intervals leave out the same: a page may show either."""
     control, treatment = Arm(4_000, sign * 1.65, 4.67), Arm(4_000, sign * 1.9, 4.67)
-    found = effect_of(control, treatment, tuned_to=4_000)
-    assert found.relative == pytest.approx(sign * 0.25 / 1.65)
-    for change in (found.relative_low, found.relative_high):
+    found = effect(control, treatment, tuned_to=4_000)
+    assert found.relative.estimate == pytest.approx(sign * 0.25 / 1.65)
+    for change in (found.relative.low, found.relative.high):
         assert change is not None
         scale = 1 + sign * change
         scaled = Arm(control.count, control.value * scale, control.variance * scale**2)
@@ -90,21 +99,28 @@ def test_the_relative_interval_ends_where_a_scaled_control_would_equal_the_treat
     ],
 )
 def test_nothing_is_said_in_per_cent_of_a_control_that_may_be_zero(control: Arm, treatment: Arm, rare: float) -> None:
-    found = effect_of(control, treatment, tuned_to=5_000, rare=rare)
-    assert (found.relative, found.relative_low, found.relative_high) == (None, None, None)
-    assert found.low <= found.effect <= found.high
+    found = effect(control, treatment, tuned_to=5_000, rare=rare)
+    assert found.relative is None
+    assert found.absolute.low <= found.absolute.estimate <= found.absolute.high
 
 
 @pytest.mark.parametrize(("control", "treatment"), [(3, 2), (2, 3), (0, 0)])
 def test_rare_events_become_known(control: int, treatment: int) -> None:
     """A difference of more than a tenth of a point can be left out after some 14,000 units a variation."""
-    found = effect_of(proportion(control, 14_000), proportion(treatment, 14_000), 5_000, alpha=0.01, rare=1.0)
-    assert found.high < 0.001
-    assert found.high > 7 / 14_000, "so many events may have failed to come by chance"
+    found = effect(proportion(control, 14_000), proportion(treatment, 14_000), 5_000, alpha=0.01, rare=1.0)
+    assert found.absolute.high < 0.001
+    assert found.absolute.high > 7 / 14_000, "so many events may have failed to come by chance"
 
 
-def test_all_comparisons_of_a_readout_share_one_error_rate() -> None:
-    assert 12 * shared_alpha(12) + 30 * shared_alpha(30, segments=True) == pytest.approx(ALPHA)
+def test_the_primary_metric_gets_most_of_the_error_budget() -> None:
+    budget = Budget(candidates=2, metrics=5, tuned_to=5_000)
+    assert 2 * (budget.metric("primary").alpha + budget.final.alpha) == pytest.approx(0.04)
+    assert 2 * 4 * budget.metric("guardrail").alpha == pytest.approx(0.02)
+    assert 2 * 30 * budget.segments(30).alpha == pytest.approx(0.01)
+
+
+def test_a_final_analysis_needs_little_more_than_a_fixed_horizon_test() -> None:
+    assert 1.2 < units_for_power(0.6, 0.05, experiments=400, has_final=True) < 1.5
 
 
 def test_a_wrong_split_has_a_low_p_value() -> None:
@@ -141,24 +157,28 @@ def test_records_are_uneven(refused: list[int], expected: bool) -> None:  # noqa
     assert uneven(refused, [3_700, 3_800]) == expected
 
 
-def test_the_parts_of_a_population_add_up() -> None:
-    rng = np.random.default_rng(1)
-    spent, solved = rng.lognormal(size=500), rng.random(500)
+def test_weights_that_are_all_equal_change_nothing() -> None:
+    values = np.random.default_rng(1).lognormal(size=500)
+    arm = sample_of(values_of(values), np.full(500, 0.3)).arm
+    assert (arm.count, arm.value, arm.variance) == pytest.approx((500, values.mean(), values.var(ddof=1)))
+    assert weighted_quantile(values, np.full(500, 0.3), np.array(0.9)) == pytest.approx(np.quantile(values, 0.9))
 
-    def part(of: slice) -> Part:
-        values = np.array([spent[of], solved[of]])
-        count = values.shape[1]
-        covariances = np.cov(values).ravel() if count > 1 else np.zeros(4)
-        return Part(0, "control", count, count, count, values.mean(axis=1), covariances, spent[of])
 
-    parts, every = [part(slice(0, 123)), part(slice(123, 124)), part(slice(124, 500))], [part(slice(0, 500))]
-    for quantile in (None, 0.9):
-        found, expected = arm(parts, quantile), arm(every, quantile)
-        assert found is not None
-        assert expected is not None
-        assert (found.count, found.value, found.variance) == pytest.approx(
-            (expected.count, expected.value, expected.variance)
-        )
+def test_a_weighted_quantile_equals_numpys() -> None:
+    values, weights = np.random.default_rng(1).lognormal(size=(2, 500))
+    quantiles = np.array([0, 0.5, 0.95, 1])
+    expected = np.quantile(values, quantiles, weights=weights, method="inverted_cdf")
+    assert weighted_quantile(values, weights, quantiles) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("quantile", [None, 0.9])
+def test_calls_that_repeat_their_unit_add_no_certainty(quantile: float | None) -> None:
+    values = np.random.default_rng(1).lognormal(size=2_000)
+    calls = pa.array([[value] * 10 for value in values])
+    by_unit = sample_of(values_of(values), np.ones(2_000), quantile).arm
+    by_call = sample_of(values_of(10 * values, np.full(2_000, 10.0), calls), np.ones(2_000), quantile).arm
+    assert (by_call.count, by_call.value) == pytest.approx((by_unit.count, by_unit.value), rel=0.01)
+    assert by_call.variance == pytest.approx(by_unit.variance, rel=0.1)
 
 
 def test_the_standard_error_of_a_quantile_covers_the_spread_of_repeated_samples() -> None:
@@ -172,5 +192,5 @@ def test_the_standard_error_of_a_quantile_covers_the_spread_of_repeated_samples(
 @pytest.mark.parametrize("split", SPLITS.values())
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:  # type: ignore[no-untyped-def]
-    """For the full table with 1,000 experiments each, see benchmarks/README.md."""
-    assert share_of_alarms(kind, split, experiments=60, units=4_000) <= 0.05
+    """For the full table with 1,000 experiments each, see docs/statistics.md."""
+    assert false_verdicts(kind, split, experiments=60, units=4_000, looks=20) <= 0.05

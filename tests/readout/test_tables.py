@@ -41,9 +41,9 @@ def test_a_metric_reads_a_table(tmp_path):
     lake = written(tmp_path / "lake", units, flag(refunds=REFUNDS))
     saved(lake, units)
     found = observe(lake, "answers", BEGIN + timedelta(days=20))
-    means = {name: each.arm.value for name, each in found.metrics["refunds"].items()}
-    assert means == {"candidate": 1234.5, "control": 0}
-    assert found.unread == {}
+    refunds = found.trials["candidate"].metrics["refunds"]
+    assert [sample.arm.value for sample in refunds.overall] == [0, 1234.5]
+    assert refunds.coverage.problem is None
 
 
 def test_a_table_that_cannot_be_read_leaves_the_other_metrics(tmp_path):
@@ -68,6 +68,6 @@ def test_the_table_of_the_page_on_flag_files_is_read_from_a_bucket(tmp_path, s3,
         rows = {"customer": ["team", "enterprise"], "refunded_at": times, "amount": [amount, amount]}
         pq.write_table(pa.table(rows), file)
         store.put(f"refunds/{name}.parquet", file.getvalue())
-    samples = observe(lake, "answers", BEGIN + timedelta(days=20)).metrics["refunds"].values()
-    assert sum(each.arm.value * each.units for each in samples) == 5
+    samples = observe(lake, "answers", BEGIN + timedelta(days=20)).trials["candidate"].metrics["refunds"].overall
+    assert sum(each.arm.value * each.units for each in samples if each.arm) == 5
     assert sum(each.units for each in samples) == 2

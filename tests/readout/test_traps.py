@@ -83,7 +83,7 @@ def test_a_canary_before_the_test_does_not_count(tmp_path: Path) -> None:
     ]
     found = read(written(tmp_path, [*canary, *experiment(4_000, control=0.7, candidate=0.7)]))
     assert sum(found["units"].values()) == 4_000
-    assert found["metrics"][0]["verdict"] == "as_good"
+    assert found["metrics"][0]["verdict"] == "open"
 
 
 def test_units_that_return_count_once(tmp_path: Path) -> None:
@@ -139,7 +139,7 @@ def test_three_variations_are_each_compared_with_control(tmp_path: Path) -> None
         (FLAG.split("experiment:")[0], 10, "The flag file has no metrics"),
         (FLAG.replace("control", "baseline"), 0, "Name the variation that the others are compared with"),
         (FLAG, 0, "No exposures have come yet"),
-        (FLAG.replace("2026-06-08", "2026-09-08"), 0, "The test begins on 8 September 2026"),
+        (FLAG.replace("2026-06-0", "2026-09-0"), 0, "The experiment begins on 1 September 2026"),
         (
             f"{FLAG}".replace("  allocation", "    - {state: cleanup, from: 2026-06-09T00:00:00Z}\n  allocation"),
             0,

@@ -13,7 +13,7 @@ def test_a_readout_of_outcomes_without_a_flag_is_that_of_outcomes_with_it(tmp_pa
     known = observe(written(tmp_path / "known", units), "answers", now)
     found = observe(written(tmp_path / "found", [replace(unit, knows_flag=False) for unit in units]), "answers", now)
     assert resolved(found) == resolved(known)
-    assert sum(read for _, read, _ in resolved(found).values()) == 400
+    assert sum(read for _, read, _ in resolved(found)) == 400
 
 
 def test_customers_are_compared_where_the_metric_counts_by_them(tmp_path):
@@ -21,13 +21,13 @@ def test_customers_are_compared_where_the_metric_counts_by_them(tmp_path):
     refunds = "    refunds: {event: refund, kind: mean, aggregate: count, window: 1h, goal: decrease, unit: plan}\n"
     flag = FLAG.replace("  primaryMetric", f"{refunds}  primaryMetric")
     found = observe(written(tmp_path / "lake", experiment(100), flag), "answers", BEGIN + timedelta(days=20))
-    assert sum(sample.units for sample in found.metrics["refunds"].values()) == 2
-    assert sum(sample.units for sample in found.metrics["resolved"].values()) == 100
-    assert found.segments == []
+    metrics = found.trials["candidate"].metrics
+    assert sum(sample.units for sample in metrics["refunds"].overall) == 2
+    assert sum(sample.units for sample in metrics["resolved"].overall) == 100
+    assert metrics["resolved"].segments == []
 
 
 def resolved(observed):
     """Return units, units with a value, and the mean of each variation."""
-    return {
-        name: (each.units, each.read, round(each.arm.value, 9)) for name, each in observed.metrics["resolved"].items()
-    }
+    samples = observed.trials["candidate"].metrics["resolved"].overall
+    return [(sample.units, sample.read, round(sample.arm.value, 9)) for sample in samples]

@@ -18,7 +18,21 @@ REMEDY: Final = (
     "setting, a command or an option. If it must go, remove its line from tests/released/interface.txt, and say in "
     "docs/upgrading.md what replaces it."
 )
-BY_DATA: Final = frozenset({"by_variation", "counts", "lag", "proposals", "rates", "totals", "units", "variations"})
+BY_DATA: Final = frozenset(
+    {
+        "by_variation",
+        "calls",
+        "counts",
+        "lag",
+        "means",
+        "next_steps",
+        "proposals",
+        "rates",
+        "totals",
+        "units",
+        "variations",
+    }
+)
 """Fields of JSON output that are objects with a key for each topic, variation and the like."""
 
 

@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 from contracts.dead_letters import REASONS, DeadLetter
-from readout.observed import Observed, read_saved
+from readout.observed import Observed
+from readout.readout import readout
+from readout.saved import read_saved
 from sinks.committing.manifest import SCHEMA_VERSION
 from tests.releases.formats import formats
 from tests.releases.lakes import HERE
@@ -31,7 +33,7 @@ def test_dead_letters_of_releases_are_read(file: Path) -> None:
 @pytest.mark.parametrize("file", sorted(HERE.glob("*/readout.json")), ids=lambda file: file.parent.name)
 def test_saved_readouts_of_releases_are_read(file: Path) -> None:
     found = read_saved(file, "route")
-    assert found.units if isinstance(found, Observed) else found.checkpoints
+    assert readout(found).metrics if isinstance(found, Observed) else found.checkpoints
 
 
 def _content(file: Path):

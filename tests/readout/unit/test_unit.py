@@ -31,7 +31,7 @@ TWICE: Final = """\
 twice  route
 
 Counts in the readout as control
-It met another variation later. It counts all the same. Its window of control has no outcome.
+It met another variation later. It counts all the same.
 
    time (UTC)           record    fate
 ────────────────────────────────────────────────────────────────
@@ -41,9 +41,9 @@ It met another variation later. It counts all the same. Its window of control ha
     8 Jun 01:00:00  └│  window            control · ended
           02:00:00   └  window            candidate · ended
 
-metric         value   from record
-──────────────────────────────────
-Resolved   none came
+metric     value   from record
+──────────────────────────────
+Resolved     yes   3
 """
 
 
@@ -72,7 +72,8 @@ def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
         ("clean", "Counts in the readout as control", ""),
         ("twice", "Counts in the readout as control", "It met another variation later."),
         ("fell back", "Counts in the readout as candidate", "A fallback ran"),
-        ("too late", "Counts in the readout as control", "Its window of control has no outcome."),
+        ("too late", "Counts in the readout as control", ""),
+        (HOSTILE, "Counts in the readout as control", "Its window of control has no outcome."),
         ("open", "Counts in the readout as candidate", ""),
         ("excluded", "Does not count in the readout: its exposure names another kind of unit than the flag file", ""),
         ("refused", "Does not count in the readout: its exposure has a missing or wrong field", ""),
@@ -100,6 +101,11 @@ def test_every_record_has_its_fate(path: Callable[[str], PathOfUnit]) -> None:
 def test_a_metric_names_the_record_that_decided(path: Callable[[str], PathOfUnit]) -> None:
     (metric,) = path("clean").flags[0].metrics
     assert (metric.value, metric.is_known, metric.records) == (1.0, True, ["outcomes/0/1"])
+
+
+def test_a_late_record_gives_its_value(path: Callable[[str], PathOfUnit]) -> None:
+    (metric,) = path("too late").flags[0].metrics
+    assert (metric.value, metric.records) == (1.0, ["outcomes/0/9"])
 
 
 def test_a_metric_of_an_open_window_is_not_known(path: Callable[[str], PathOfUnit]) -> None:

@@ -1,0 +1,152 @@
+"""Measures the readout's intervals alone: false verdicts of A/A tests, and the units for 80% power.
+
+python -m benchmarks.intervals [--experiments N] [--tails CSV:COLUMN ...]
+
+`benchmarks.releases` measures whole releases, of which it can play too few for these figures.
+"""
+
+import argparse
+import csv
+from bisect import bisect_left
+from collections.abc import Callable
+from pathlib import Path
+from statistics import NormalDist
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from contracts.comparison import Arm
+from contracts.flags import Metric
+from readout.observed import Sample
+from readout.observing.samples import sample_of
+from readout.statistics import Budget
+from readout.verdicts import Standard, compare
+from sinks.population.cohort import Both, Values
+
+SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
+BUDGET: Final = Budget(candidates=1, metrics=5, tuned_to=5_000)
+
+_LOOKS: Final = 14
+_POWER: Final = 0.8
+
+
+class Kind(NamedTuple):
+    """A kind of primary metric, and how to draw its values."""
+
+    kind: str
+    draw: Callable[[np.random.Generator, int], np.ndarray]
+    quantile: float | None = None
+
+    @property
+    def metric(self) -> Metric:
+        return Metric("m", "done", "m", self.kind, "last", 0, "increase", self.quantile, role="primary")
+
+
+def _share(rate: float) -> Kind:
+    return Kind("proportion", lambda rng, size: (rng.random(size) < rate).astype(float))
+
+
+def _lognormal(rng, size):
+    return rng.lognormal(0, 1, size)
+
+
+KINDS: Final = {
+    "proportion, 50%": _share(0.5),
+    "proportion, 5%": _share(0.05),
+    "proportion, 0.1%": _share(0.001),
+    "mean, heavy tail": Kind("mean", _lognormal),
+    "p95": Kind("quantile", _lognormal, 0.95),
+    "p95 of few distinct values": Kind("quantile", lambda rng, size: np.round(2 * _lognormal(rng, size)) / 2, 0.95),
+}
+
+
+def false_verdicts(kind: Kind, split: float, *, experiments: int, units: int, looks: int) -> float:
+    """Return the share of A/A tests in which any look, or the final analysis, calls the candidate better or worse."""
+    rng = np.random.default_rng(1)
+    sequence, final = Standard(BUDGET.metric("primary")), Standard(BUDGET.final)
+
+    def has_verdict() -> bool:
+        everyone = np.ones(units, bool)
+        values = Values(everyone, everyone, kind.draw(rng, units))
+        is_candidate = rng.random(units) < split
+        for count in np.linspace(0, units, looks + 1)[1:].astype(int):
+            arms = (~is_candidate, is_candidate)
+            pair = Both(*(sample_of(values, arm.astype(float), kind.quantile, slice(count)) for arm in arms))
+            if compare(pair, kind.metric, sequence).verdict in {"better", "worse"}:
+                return True
+        return compare(pair, kind.metric, final).verdict in {"better", "worse"}
+
+    return sum(has_verdict() for _ in range(experiments)) / experiments
+
+
+def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bool) -> float:
+    """Return the units for 80% power with daily looks, as a multiple of those of a fixed-horizon test at 5%."""
+    errors = NormalDist().inv_cdf(0.975) + NormalDist().inv_cdf(_POWER)
+    fixed = errors**2 * (rate * (1 - rate) + (rate + gain) * (1 - rate - gain)) / gain**2
+    metric = _share(rate).metric
+
+    def is_enough(multiple: float) -> bool:
+        per_look = round(fixed * multiple / _LOOKS)
+        counts = per_look * np.arange(1, _LOOKS + 1)
+        wins = 0
+        for seed in range(experiments):
+            yes = np.random.default_rng(seed).binomial(per_look, [rate, rate + gain], (_LOOKS, 2)).cumsum(axis=0)
+            pairs = [
+                Both(*(_proportion(each, int(count)) for each in row)) for row, count in zip(yes, counts, strict=True)
+            ]
+            tests = [(pairs[-1], BUDGET.final)] if has_final else []
+            tests += [(pair, BUDGET.metric("primary")) for pair in reversed(pairs)]
+            wins += any(compare(pair, metric, Standard(level)).verdict == "better" for pair, level in tests)
+        return wins >= _POWER * experiments
+
+    multiples = np.arange(1, 3, 0.01).tolist()
+    return multiples[bisect_left(multiples, x=True, key=is_enough)]
+
+
+def _proportion(yes: int, count: int) -> Sample:
+    rate = float(yes / count)
+    return Sample(Arm(count, rate, rate * (1 - rate) * count / (count - 1)), count, count, 1.0)
+
+
+def _kinds_from(source: str) -> dict[str, Kind]:
+    """Return a mean and a p95 whose values are drawn from a column of a CSV file."""
+    path, _, column = source.rpartition(":")
+    with Path(path).open(newline="") as file:
+        values = np.array([float(row[column]) for row in csv.DictReader(file) if row[column]])
+
+    def draw(rng, size):
+        return rng.choice(values, size)
+
+    name = f"{Path(path).stem}, {column}"
+    return {f"{name}: mean": Kind("mean", draw), f"{name}: p95": Kind("quantile", draw, 0.95)}
+
+
+def _main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--experiments", type=int, default=1_000)
+    parser.add_argument("--tails", nargs="+", metavar="CSV:COLUMN", help="Draw the values from your own data.")
+    options = parser.parse_args()
+    kinds = {name: kind for source in options.tails or () for name, kind in _kinds_from(source).items()} or KINDS
+
+    print(f"| {options.experiments:,} A/A tests, {_LOOKS} looks and a final analysis | {' | '.join(SPLITS)} |")
+    print("|---|---:|---:|")
+    for name, kind in kinds.items():
+        shares = (
+            false_verdicts(kind, split, experiments=options.experiments, units=10_000, looks=_LOOKS)
+            for split in SPLITS.values()
+        )
+        print(f"| {name} | {' | '.join(f'{share:.1%}' for share in shares)} |", flush=True)
+    if options.tails:
+        return
+
+    print("\n| units for 80% power, against a fixed-horizon test | with a final analysis | without |\n|---|---:|---:|")
+    for rate, gain in (0.6, 0.05), (0.6, 0.02), (0.1, 0.01):
+        multiples = (
+            units_for_power(rate, gain, experiments=5 * options.experiments, has_final=has_final)
+            for has_final in (True, False)
+        )
+        print(f"| {rate:.0%} to {rate + gain:.0%} | {' | '.join(f'{each:.2f}' for each in multiples)} |", flush=True)
+
+
+if __name__ == "__main__":
+    _main()

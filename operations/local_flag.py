@@ -1,0 +1,46 @@
+"""Decides whether a readout uses the flag file on this machine, or the one in the lake."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+from contracts.errors import SettingsError
+from contracts.flags import Contract
+from pipeline.flag_directory import flag_files, texts_at
+from sinks.committing.contract_store import ContractStore, releases_of
+from sinks.committing.lineage import read_lake
+from sinks.storage import open_storage
+
+
+class LocalFlagFile(NamedTuple):
+    """What to make of the local flag file."""
+
+    newer: Contract | None = None
+    """The file, if it is newer than the lake's."""
+    note: str | None = None
+    """Which of the two is used, if they differ."""
+
+
+def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFlagFile:
+    """Compare a flag's file in a directory with the lake's. Raises LakeError if there is no lake."""
+    try:
+        files = flag_files(directory)
+    except SettingsError:  # a release owner's machine need not have flag files
+        return LocalFlagFile()
+
+    local = files.contracts.flags.get(flag_key)
+    if local is None:
+        texts = texts_at([directory])
+        errors = [error for error in files.wrong if flag_key in f"{error.file} {texts.get(error.file)}"]
+        return LocalFlagFile(note=f"Uses the flag file in the lake, because of {errors[0]}." if errors else None)
+
+    storage = open_storage(str(lake))
+    read_lake(storage)
+    releases = releases_of(storage, flag_key)
+    in_use = [releases[-1].version] if releases else ContractStore(storage).versions()
+    if local.version in in_use:
+        return LocalFlagFile()
+
+    changed_at = Path(local.file).stat().st_mtime_ns // 1_000
+    if releases and changed_at <= releases[-1].changed_at:
+        return LocalFlagFile(note=f"Uses the flag file in the lake: {local.file} differs from it, but is older.")
+    return LocalFlagFile(local, f"Uses {local.file}, which is newer than the lake's. No worker has read it yet.")

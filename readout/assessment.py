@@ -1,0 +1,276 @@
+"""A candidate's metrics with their verdicts, in the rows of a readout."""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from functools import cached_property
+from typing import Any, Final
+
+from contracts.comparison import tuned_to
+from contracts.flags import Contract, Metric, Ratio
+from readout.format import rounded
+from readout.observed import MANY, MetricSeen, Observed, Pair, Sample, Trial, ordered
+from readout.plan import design_of, units_to_show
+from readout.result import EffectRow, MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
+from readout.statistics import Budget, Interval, Level
+from readout.verdicts import Comparison, Standard, compare, estimate
+from sinks.population.cohort import Both
+
+NIGHTLY: Final = timedelta(hours=26)
+"""How far behind a source may be that delivers once a day."""
+
+_LONGEST: Final = timedelta(days=365)
+"""From now. A later date says no more than that something takes too long."""
+
+_LIKELY: Final = Level(0.1)
+
+_MOST_KNOWN: Final = 0.98
+"""Above this share of units with a value, those without one are no sign of a fault."""
+
+_DAY_TOLERANCE: Final = 0.25
+"""By which `minimumDays` may fall short: the last hours' windows have not ended yet."""
+
+
+@dataclass(frozen=True)
+class Assessment:
+    """One candidate against control."""
+
+    contract: Contract
+    observed: Observed
+    names: Both[str]
+
+    @property
+    def trial(self) -> Trial:
+        return self.observed.trials[self.names.candidate]
+
+    @cached_property
+    def budget(self) -> Budget:
+        observed = self.observed
+        return Budget(
+            len(observed.trials), len(self.contract.all_metrics), tuned_to(self.contract), observed.has_equal_budget
+        )
+
+    @cached_property
+    def deciding(self) -> list[Metric | Ratio]:
+        """The primary metric and the guardrail metrics."""
+        return [metric for metric in ordered(self.contract) if metric.role != "other"]
+
+    @cached_property
+    def rows(self) -> dict[str, MetricRow]:
+        return {metric.name: self.row(metric, self.trial.metrics[metric.name]) for metric in ordered(self.contract)}
+
+    @property
+    def primary(self) -> MetricRow | None:
+        return next((row for row in self.rows.values() if row.role == "primary"), None)
+
+    @property
+    def is_concurrent(self) -> bool:
+        """Whether the two ever got units at the same time."""
+        return any(period.weight for period in self.trial.periods)
+
+    @property
+    def is_comparable(self) -> bool:
+        """Whether a difference says anything about the candidate. Employees are not a random sample."""
+        return self.is_concurrent and self.observed.phase != "internal"
+
+    @cached_property
+    def needed(self) -> Needed | None:
+        """The variation that lacks most of the units which the flag file asks for."""
+        minimum = self.contract.experiment.minimum_units if self.contract.experiment else None
+        count = min(self.trial.units)
+        if minimum is None or count >= minimum:
+            return None
+        variation = self.names[self.trial.units.index(count)]
+        return Needed(variation, count, minimum, self._when(variation, minimum - count))
+
+    @cached_property
+    def runs_until(self) -> datetime | None:
+        """When the primary metric will be known for as many days of entry as the flag file asks for; None if it is."""
+        minimum = self.contract.experiment.minimum_days if self.contract.experiment else None
+        if minimum is None or self.primary is None:
+            return None
+        days = self.trial.metrics[self.primary.name].days
+        if days + _DAY_TOLERANCE >= minimum:
+            return None
+
+        as_of = self.observed.as_of
+        first_value = (self.observed.first or as_of) + timedelta(seconds=self.primary.window)
+        return to_second(max(as_of, first_value) + timedelta(days=minimum - days))
+
+    def row(self, metric: Metric | Ratio, seen: MetricSeen) -> MetricRow:
+        """Return the row of a metric."""
+        pair, comparison = self._judge(metric, seen)
+        comparison = replace(comparison, verdict=self._verdict(metric, seen, comparison.verdict))
+        coverage = seen.coverage
+        is_open = comparison.verdict in {"open", "too_few"}
+        return MetricRow(
+            **self._cells(metric, pair, comparison),
+            value=_value(pair.candidate),
+            margin=str(metric.margin or comparison.margin),
+            margin_is_default=metric.margin is None,
+            could_lose=_finite(comparison.loss),
+            control_units=pair.control.units,
+            units=pair.candidate.units,
+            control_known=rounded(pair.control.known),
+            known=rounded(pair.candidate.known),
+            window=metric.window_us / 1_000_000,
+            unit=metric.unit,
+            chosen_later=metric.name in self.observed.chosen_later,
+            stopped_at=to_second(coverage.gaps[-1][0]) if coverage.has_tail and coverage.lacks_field else None,
+            ready_at=self._ready_at(metric, seen, comparison) if is_open else None,
+            problem=coverage.problem,
+            contrast=seen.contrast,
+            uncovered_units=coverage.uncovered_units,
+            is_provisional=self.observed.phase != "ab",
+            is_final=pair is seen.final,
+        )
+
+    def effect_row(self, metric: Metric | Ratio, pair: Pair, standard: Standard) -> EffectRow:
+        """Return a metric for other units than those of the phase."""
+        return EffectRow(**self._cells(metric, pair, compare(pair, metric, standard)))
+
+    @cached_property
+    def segments(self) -> list[SegmentRow]:
+        """Metrics by segment, with the margins of all units. These comparisons share one error rate."""
+        pairs = [
+            (metric, segment)
+            for metric in ordered(self.contract)
+            for segment in self.trial.metrics[metric.name].segments
+        ]
+        level = self.budget.segments(len(pairs))
+        return [
+            SegmentRow(
+                **self._cells(metric, segment.pair, self._compare(segment.pair, metric, standard)),
+                attribute=segment.attribute,
+                value=segment.value,
+                treatment_value=_value(segment.pair.candidate),
+            )
+            for metric, segment in pairs
+            for standard in [replace(self._standard(metric), level=level, limit=None)]
+        ]
+
+    def trends(self) -> Iterator[Trend]:
+        """Yield for each metric how its effect has developed."""
+        for metric in ordered(self.contract):
+            points = []
+            for point in self.trial.metrics[metric.name].trend:
+                if effect := compare(point.pair, metric, self._standard(metric)).effect:
+                    figures = map(rounded, _figures(effect.absolute))
+                    points.append(TrendPoint(to_second(point.at), sum(each.units for each in point.pair), *figures))
+            yield Trend(metric.name, self.names.candidate, points)
+
+    def is_suspect(self, metric: Metric | Ratio) -> bool:
+        """Return whether a metric is likely to be beyond its margin, though that is not shown yet."""
+        row, pair = self.rows[metric.name], self.trial.metrics[metric.name].overall
+        if row.effect is None or row.control_value is None:
+            return False
+        improvement = estimate(pair, metric, _LIKELY).absolute.towards(metric.goal)
+        margin = row.allowed.amount * (abs(row.control_value) if row.allowed.is_relative else 1)
+        return improvement.estimate < -margin and improvement.high < 0
+
+    def _standard(self, metric: Metric | Ratio) -> Standard:
+        return Standard(
+            level=self.budget.metric(metric.role),
+            limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
+            contrast=self.trial.metrics[metric.name].contrast,
+            may_win=self.needed is None,
+        )
+
+    def _compare(self, pair: Pair, metric: Metric | Ratio, standard: Standard) -> Comparison:
+        comparison = compare(pair, metric, standard)
+        return comparison if self.is_comparable else replace(comparison, verdict="too_few")
+
+    def _judge(self, metric: Metric | Ratio, seen: MetricSeen) -> tuple[Pair, Comparison]:
+        """Return the comparison that decides, and its units."""
+        standard = self._standard(metric)
+        overall = self._compare(seen.overall, metric, standard)
+
+        # A period whose split is not as declared counts for harm, but not for a win.
+        if seen.declared is not None and overall.verdict in {"better", "as_good"}:
+            declared = self._compare(seen.declared, metric, standard)
+            if declared.verdict != "better":
+                overall = replace(overall, verdict=declared.verdict)
+
+        if seen.final is None or overall.verdict in {"better", "worse"}:
+            return seen.overall, overall
+        final = self._compare(seen.final, metric, replace(standard, level=self.budget.final))
+        if overall.verdict == "as_good" and final.verdict not in {"better", "worse"}:
+            return seen.overall, overall
+        return seen.final, final
+
+    def _verdict(self, metric: Metric | Ratio, seen: MetricSeen, compared: Verdict) -> Verdict:
+        """Return the verdict of a comparison, unless values are missing in both variations, which that cannot show."""
+        if seen.coverage.problem:
+            return "open"
+        if compared == "worse":
+            return compared
+
+        arms = [sample.arm for sample in seen.overall if sample.arm]
+        if not arms:
+            first, last = self.observed.first, self.observed.last
+            has_waited = first is not None and last is not None and last - first > NIGHTLY
+            is_missing = has_waited and sum(sample.units for sample in seen.overall) >= MANY
+        else:  # as if a service left out `false`
+            is_always_yes = metric.kind == "proportion" and all(arm.value == 1 for arm in arms)
+            is_missing = is_always_yes and sum(arm.count for arm in arms) >= MANY
+            is_missing &= min(sample.known for sample in seen.overall if sample.arm) < _MOST_KNOWN
+        return "unfit" if is_missing or seen.coverage.lacks_field else compared
+
+    def _ready_at(self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison) -> datetime | None:
+        """Return when it will be known that a metric is within its margin, if there is no difference."""
+        control, candidate = seen.overall.control.arm, seen.overall.candidate.arm
+        if control is None or candidate is None or not all(self.trial.units):
+            return None
+        units = sum(self.trial.units)
+        design = design_of(metric, self.budget, self.trial.units.candidate / units)
+        margin = comparison.margin.amount * (abs(control.value) if comparison.margin.is_relative else 1)
+        needed = units_to_show(control, margin * seen.contrast, design)
+        if needed is None:
+            return None
+
+        known = seen.overall.control.known
+        on_the_way = control.count + candidate.count + seen.coverage.pending_units * known
+        values_per_unit = known * (1 if seen.arrivals is None else seen.arrivals)
+        if not values_per_unit:
+            return None
+        last = self._when(self.names.candidate, max(needed - on_the_way, 0) / values_per_unit * design.share)
+        return last + timedelta(microseconds=metric.window_us) if last else None
+
+    def _when(self, variation: str, missing: float) -> datetime | None:
+        """Return when a variation will have so many units more, at the present rate; None if unknown or too far."""
+        per_day = self.observed.per_day.get(variation, 0)
+        if not per_day or missing / per_day > _LONGEST.days:
+            return None
+        return to_second(self.observed.as_of + timedelta(days=missing / per_day))
+
+    def _cells(self, metric: Metric | Ratio, pair: Pair, comparison: Comparison) -> dict[str, Any]:
+        """Return the fields of `EffectRow`."""
+        effect = comparison.effect
+        absolute = map(_finite, _figures(effect.absolute)) if effect else (None,) * 3
+        relative = map(_finite, _figures(effect.relative)) if effect and effect.relative else (None,) * 3
+        return {
+            **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal")},
+            "variation": self.names.candidate,
+            "control_value": _value(pair.control),
+            **dict(zip(("effect", "low", "high"), absolute, strict=True)),
+            **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),
+            "verdict": comparison.verdict,
+        }
+
+
+def to_second(time: datetime) -> datetime:
+    """Return the time as readouts show it."""
+    return time.astimezone(UTC).replace(microsecond=0)
+
+
+def _figures(interval: Interval) -> tuple[float, float, float]:
+    return interval.estimate, interval.low, interval.high
+
+
+def _value(sample: Sample) -> float | None:
+    return _finite(sample.arm.value) if sample.arm else None
+
+
+def _finite(value: float | None) -> float | None:
+    return rounded(value) if value is not None and math.isfinite(value) else None

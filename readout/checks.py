@@ -1,0 +1,38 @@
+"""The table of checks: whether variations lose and mix up units alike. The proofs decide; this table describes."""
+
+from collections.abc import Collection, Iterator, Mapping
+
+from readout.observed import INCIDENTS, Observed
+from readout.proofs.evidence import refused_unequally
+from readout.result import CheckRow, Grade
+from readout.statistics import differ
+
+
+def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[CheckRow]:
+    units = observed.units
+    total = max(sum(units.values()), 1)
+    yield CheckRow("split", is_split_as_declared, units, {name: count / total for name, count in units.items()})
+
+    for check, mark in {"answered": "answered", **INCIDENTS}.items():
+        counts = _by_variation(observed.marks.get(mark, {}), units)
+        yield CheckRow(check, not differ([*counts.values()], [*units.values()]), counts, _rates(counts, units))
+
+    refused = _by_variation(observed.losses.refused, units)
+    is_alike = not refused_unequally([*refused.values()], [*units.values()])
+    yield CheckRow("refused", is_alike, refused, _rates(refused, units))
+    yield CheckRow("accounted", observed.losses.unaccounted == 0, {}, {})
+
+
+def graded(faults: Collection[str]) -> Grade:
+    """Grade the evidence by the checks that found a fault: blocked if no candidate can win."""
+    if "split" in faults or "accounted" in faults:
+        return "blocked"
+    return "contaminated" if faults else "clean"
+
+
+def _by_variation(counts: Mapping[str, int], units: Mapping[str, int]) -> dict[str, int]:
+    return {name: counts.get(name, 0) for name in units}
+
+
+def _rates(counts: Mapping[str, int], units: Mapping[str, int]) -> dict[str, float]:
+    return {name: count / max(units[name], 1) for name, count in counts.items()}

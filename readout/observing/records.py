@@ -1,0 +1,146 @@
+"""Accounts for the records that do not count: refused, lost, deleted, or outside the compared phase."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import duckdb
+
+from contracts.durations import DAY
+from contracts.flags import Metric
+from contracts.times import to_datetime
+from readout.format import day, label, listed, moment, plain
+from readout.observed import Losses
+from sinks.population.population import Population
+from sinks.population.traffic import ALWAYS, Span
+from sinks.views import unaccounted
+
+_REFUSED: Final = """
+    WITH lost AS MATERIALIZED (
+        -- A row is a record that was refused, or that has no exposure, or that an earlier format cannot count late.
+        SELECT DISTINCT ON (reason, kind, coalesce(unit_id, refused.partition || '/' || "offset"), event_time)
+            reason, variation, unit_id, kind, coalesce(event_time, record_time) AS time, event_time
+        FROM refused
+        LEFT JOIN source.logs USING (generation, topic, partition)
+        WHERE flag_key = $flag_key AND reason <> 'rerouted'
+        UNION ALL
+        SELECT reason, variation, unit_id, 'exposure', event_time, NULL
+        FROM unjoined
+        WHERE flag_key = $flag_key AND (reason = 'no_exposure' OR (reason = 'late' AND kind IS NULL))
+    ),
+    arrived AS (
+        -- A row is a valid event of one of these units. It may be a replay, or a late exposure.
+        SELECT unit_id, kind, event_time, window_start IS NULL AS is_late
+        FROM source.records
+        WHERE flag_key = $flag_key AND unit_id IN (SELECT unit_id FROM lost)
+    )
+    SELECT epoch_us(time), variation, reason
+    FROM lost
+    WHERE NOT EXISTS (
+        FROM arrived
+        WHERE (arrived.unit_id, arrived.kind) = (lost.unit_id, lost.kind)
+            AND CASE
+                WHEN reason = 'no_exposure' THEN arrived.event_time <= lost.time + INTERVAL 10 SECOND
+                WHEN reason = 'late' THEN is_late AND arrived.event_time = lost.time
+                ELSE arrived.event_time = lost.time OR lost.event_time IS NULL
+            END
+    )
+"""
+
+_ANY_REFUSED: Final = """
+    SELECT EXISTS (FROM refused WHERE flag_key = $flag_key AND reason <> 'rerouted')
+        OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
+"""
+
+_GAPS: Final = """
+    SELECT kind, epoch_us(coalesce(since, until, recorded_at)), epoch_us(coalesce(until, recorded_at)), records,
+        (SELECT count(*) FROM manifests)
+    FROM gaps
+    ORDER BY ALL
+"""
+
+
+def read_refused(
+    connection: duckdb.DuckDBPyConnection, flag_key: str, spans: Sequence[Span]
+) -> dict[tuple[str | None, str], int]:
+    """Return the dead letters from these spans that nothing has made up for, by variation and reason."""
+    parameters = {"flag_key": flag_key}
+    if not spans or not connection.execute(_ANY_REFUSED, parameters).fetchall()[0][0]:
+        return {}
+    is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
+    query = f"SELECT variation, reason, count(*) FROM ({_REFUSED}) AS lost(time) WHERE {is_within} GROUP BY ALL"  # noqa: S608 - our own query
+    return {(variation, reason): count for variation, reason, count in connection.execute(query, parameters).fetchall()}
+
+
+def read_losses(population: Population, entered: Span | None) -> tuple[Losses, list[str]]:
+    """Return what is missing of the compared phase, and a sentence on its recorded gaps if it has any."""
+    connection, history = population.connection, population.history
+    spans = history.during([population.phase], min(population.candidates.values(), default=0))
+    refused = Counter[str]()
+    for (variation, _), count in read_refused(connection, history.contract.flag_key, spans).items():
+        if variation is not None:
+            refused[variation] += count
+
+    expired = Counter[str]()  # by kind of event, in µs
+    gaps: list[tuple[Span, int]] = []
+    for kind, since, until, records, partitions in connection.sql(_GAPS).fetchall() if entered else ():
+        overlap = Span(since, until + 1).within(entered or ALWAYS)
+        if overlap.length:
+            expired[kind] += overlap.length // partitions
+            gaps.append((overlap, records or 0))
+
+    share = max(expired.values(), default=0) / entered.length if entered else 0.0
+    return Losses(dict(sorted(refused.items())), min(share, 1.0), unaccounted(connection)), [*_describe_gaps(gaps)]
+
+
+def whereabouts(population: Population) -> Iterator[str]:
+    """Say where a flag's records went, for a readout in which no unit counts."""
+    history, traffic = population.history, population.history.traffic
+    places = Counter[str]()
+    for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
+        places[population.why_not_at(time)] += calls
+    if places:
+        yield f"Exposures so far: {listed(f'{count:,} {place}' for place, count in places.items())}."
+
+    reasons = Counter[str]()
+    for (_, reason), count in read_refused(population.connection, history.contract.flag_key, [ALWAYS]).items():
+        reasons[reason] += count
+    if reasons:
+        counts = listed(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
+        yield f"Dead letters of this flag: {counts}. See evidence dlq ls."
+
+
+def describe_deleted(population: Population, first: int) -> Iterator[str]:
+    """Say what the readout lacks because rows were deleted for their age, given the time of its first unit."""
+    horizon, history = population.horizon, population.history
+    if first < horizon.facts_since + DAY:  # units have come every day since, so most likely before, too
+        deleted = day(to_datetime(horizon.facts_since))
+        yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
+
+    metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
+    if lacking := {each.name: since for each in metrics if (since := horizon.known_since(each, history)) > first}:
+        deleted = day(to_datetime(max(lacking.values())))
+        names = listed(label(name).lower() for name in lacking)
+        yield f"Units from before {deleted} have no {names}: the events were deleted (EVIDENCE_KEEP_EVENTS)."
+
+
+def describe_stand_ins(population: Population, entered: Span) -> Iterator[str]:
+    """Say for which units the facts stand in for what the lake lacks."""
+    traffic = population.history.traffic
+    old = traffic.extent(traffic.unit.where(lambda name: name is None))
+    until = max(old.until if old else 0, population.horizon.events_since)
+    if until > entered.since:
+        yield (
+            f"Until {day(to_datetime(min(until, entered.until)))}, the lake lacks the segments of single exposures. "
+            "Exclusions and attributes of that time are those of the facts."
+        )
+
+
+def _describe_gaps(gaps: Sequence[tuple[Span, int]]) -> Iterator[str]:
+    if not gaps:
+        return
+    since = to_datetime(min(span.since for span, _ in gaps))
+    until = to_datetime(max(span.until for span, _ in gaps))
+    records = sum(count for _, count in gaps)
+    lost = f"{records:,} {'record' if records == 1 else 'records'} of all flags" if records else "Records"
+    yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the view gaps."

@@ -1,0 +1,121 @@
+"""Reduces the weighted values of units to a `Sample`. Errors are clustered by unit."""
+
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.comparison import Arm, weighted_quantile
+from readout.observed import Sample
+from readout.statistics import RUNGS, quantile_reach
+from sinks.formats.arrays import Booleans, Integers
+from sinks.population.cohort import Floats, Values
+
+Rows = slice | Integers
+"""Some units of a group."""
+
+EVERY_UNIT: Final = slice(None)
+
+_ERRORS: Final = np.array(RUNGS)
+
+
+@np.errstate(over="ignore", invalid="ignore")  # values that are too large are an error of the comparison
+def sample_of(values: Values, weights: Floats, quantile: float | None = None, rows: Rows = EVERY_UNIT) -> Sample:
+    """Return the mean, ratio or quantile of these rows."""
+    weights = weights[rows]
+    total = values.total[rows]
+    is_due = values.is_due[rows] & (weights > 0)
+    has_value = is_due & ~np.isnan(total)
+
+    units = int(np.count_nonzero(is_due))
+    read = int(np.count_nonzero(is_due & values.is_read[rows]))
+    if not has_value.any():
+        return Sample(None, units, read, 0.0)
+
+    due_weight = weights.sum(where=is_due)
+    weights, total = _only(weights, has_value), _only(total, has_value)
+    known = 1.0 if len(total) == units else float(weights.sum() / due_weight)
+    may_be_negative = bool(total.min() < 0)
+
+    if quantile is None:
+        size = None if values.size is None else _only(values.size[rows], has_value)
+        return Sample(_mean(total, size, weights), units, read, known, may_be_negative=may_be_negative)
+
+    if values.calls is None:
+        ladder = _ladder(total, weights, quantile, _effective_size(weights))
+    else:
+        calls = values.calls.take(np.arange(len(values.total))[rows][has_value])
+        ladder = _ladder_of_calls(calls, weights, quantile)
+    return Sample(_quantile_arm(ladder, weights), units, read, known, ladder, may_be_negative or ladder[0] < 0)
+
+
+def share_of(is_yes: Booleans, weights: Floats) -> Sample:
+    """Return the share of units for which something holds."""
+    everyone = np.ones(len(is_yes), bool)
+    return sample_of(Values(everyone, is_yes, is_yes.astype(float)), weights)
+
+
+def _only(column: Floats, is_kept: Booleans) -> Floats:
+    return column if is_kept.all() else column[is_kept]
+
+
+def _effective_size(weights: Floats) -> float:
+    """Return Kish's effective sample size, which is the number of units if all weights are equal."""
+    return float(weights.sum() ** 2 / _dot(weights, weights))
+
+
+def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
+    """Return a weighted mean, or a ratio of two sums; None for a denominator of 0.
+
+    The variance is that of the delta method: Deng, Knoblich and Lu, "Applying the delta method in metric analytics",
+    arXiv 1803.06336.
+    """
+    denominator = float(weights.sum()) if size is None else _dot(weights, size)
+    if not denominator:
+        return None
+    value = _dot(weights, total) / denominator
+    if size is None and total.min() == total.max():
+        value = float(total[0])  # exactly, so that equal constants do not differ by rounding
+
+    residuals = total - (value if size is None else value * size)
+    residuals *= weights
+    squared_error = _dot(residuals, residuals) / denominator**2 * len(total) / max(len(total) - 1, 1)
+    count = max(round(_effective_size(weights)), 1)
+    return Arm(count, *np.nan_to_num([value, squared_error * count]).tolist())
+
+
+def _ladder(values: Floats, weights: Floats, quantile: float, effective_size: float) -> list[float]:
+    """Return the order statistics that are the confidence limits of a quantile."""
+    shares = quantile + _ERRORS * np.sqrt(quantile * (1 - quantile) / effective_size)
+
+    # The rank of a tail quantile is skewed (Cornish-Fisher); only the side that this widens is corrected.
+    skew = np.maximum(_ERRORS**2 - 1, 0) * (1 - 2 * quantile) / 6 / effective_size
+    shares += np.where(skew * _ERRORS > 0, skew, 0)
+    return [*weighted_quantile(values, weights, shares.clip(0, 1)).tolist()]
+
+
+def _ladder_of_calls(calls: pa.ListArray, weights: Floats, quantile: float) -> list[float]:
+    """Return the same over single calls. Those of one unit are alike, so they count as fewer."""
+    values = calls.flatten().to_numpy()
+    unit = pc.list_parent_indices(calls).to_numpy()
+    estimate = weighted_quantile(values, weights[unit], np.array(quantile))
+
+    size = np.bincount(unit).astype(float)
+    below = _mean(np.bincount(unit, values <= estimate).astype(float), size, weights)
+    effective_size = _effective_size(weights)
+    if below and below.variance:
+        independent = below.value * (1 - below.value) / (below.variance / below.count)
+        effective_size = min(independent, _effective_size(weights[unit]))
+    return _ladder(values, weights[unit], quantile, effective_size)
+
+
+def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:
+    """Return a quantile with a symmetric variance, for planning."""
+    reach = quantile_reach(ladder, 2)
+    count = max(round(_effective_size(weights)), 1)
+    return Arm(count, reach.value, float(np.nan_to_num(count * np.square(max(reach.down, reach.up) / 2))))
+
+
+def _dot(one: Floats, other: Floats) -> float:
+    return float(np.einsum("i,i", one, other))  # BLAS would start threads, which compete with DuckDB's

@@ -1,0 +1,145 @@
+"""Says why a metric lacks values: its source does not cover some units, or its rows join none."""
+# ruff: noqa: S608 - SQL is composed of our own names; users' texts are parameters
+
+from typing import Final, NamedTuple
+
+import duckdb
+import numpy as np
+
+from contracts.flags import Metric, Ratio
+from contracts.times import to_datetime
+from readout.format import share
+from readout.observed import MANY, Coverage
+from sinks.population.cohort import Cohort, Measurement
+from sinks.population.population import Population
+from sinks.population.silences import SURELY_SOME
+from sinks.warehouse.views import relation
+
+_SWALLOWS: Final = 0.5
+"""An ID with a larger share of all units is a placeholder, such as `undefined`."""
+
+_EVENTS: Final = """
+    SELECT unit_id, event_time, $field IS NULL OR source.value_of("values", $field) IS NOT NULL AS has_field
+    FROM source.records
+    WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event
+    UNION ALL
+    SELECT unit_id, event_time, $field IS NULL OR "values"[$field] IS NOT NULL
+    FROM unit_events
+    WHERE kind = 'outcome' AND event = $event
+"""
+
+_SUMMARY: Final = """
+    WITH delivered AS MATERIALIZED (FROM ({rows}) WHERE epoch_us(event_time) BETWEEN $since AND $until)
+    SELECT
+        count(*) FILTER (has_field),
+        count(*) FILTER (event_time > (SELECT coalesce(max(event_time), '-infinity') FROM delivered WHERE has_field)),
+        max(unit_id) FILTER (has_field)
+    FROM delivered
+"""
+
+
+class _Delivered(NamedTuple):
+    """The rows of a source in some time, whether they join or not."""
+
+    with_field: int
+    since_field: int
+    """Rows after the last one that had the metric's field."""
+    example: str | None
+    """The ID in one of them."""
+
+
+def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, measured: Measurement) -> Coverage:
+    """Return for which units a metric's source has delivered, and if it has not, why."""
+    due = [group.entered_at[own.is_due] for group, own in zip(cohort.groups, measured.values, strict=True)]
+    last_due = max((int(times[-1]) for times in due if len(times)), default=0)
+    has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
+    is_silent = sum(map(len, due)) >= MANY and not any((own.is_read & own.is_due).any() for own in measured.values)
+
+    problem, lacks_field = None, False
+    for part in metric.parts:
+        problem = problem or population.horizon.unread.get(part.name) or _unit_problem(population, cohort, part)
+        if problem or part.reads == "guardrail" or not (has_tail or is_silent):
+            continue
+        since = measured.uncovered[-1].since if has_tail else min(int(times[0]) for times in due if len(times))
+        until = max(last_due, measured.uncovered[-1].until if has_tail else 0) + part.window_us
+        delivered = _read_delivered(population, part, since, until)
+
+        # A field whose absence has a value may be rare; then only a tail shows that it is gone.
+        lacks_field |= delivered.since_field > SURELY_SOME and part.table is None and (has_tail or part.missing is None)
+        if is_silent and isinstance(metric, Metric):
+            problem = _join_problem(part, cohort, delivered)
+
+    return Coverage(
+        gaps=[(to_datetime(span.since), to_datetime(span.until)) for span in measured.uncovered],
+        uncovered_units=measured.uncovered_units,
+        has_tail=has_tail,
+        lacks_field=lacks_field,
+        problem=problem,
+        pending_units=measured.pending_units,
+    )
+
+
+def attribute_names(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[str, bool]:
+    """Return the attributes of a flag's exposures, the most frequent first, and whether each can form segments.
+
+    One cannot if its values hardly repeat, as those of an ID.
+    """
+    rows = connection.execute(
+        """
+        WITH named AS (
+            SELECT unnest(map_entries(attributes)) AS entry FROM source.facts WHERE flag_key = $flag_key
+            UNION ALL
+            SELECT unnest(attributes) FROM source.records
+            WHERE flag_key = $flag_key AND kind = 'exposure' AND window_start IS NULL
+        )
+        SELECT entry.key, approx_count_distinct(entry.value) <= greatest(count(*) / 20, 20)
+        FROM named
+        GROUP BY ALL
+        ORDER BY count(*) DESC, 1
+        """,
+        {"flag_key": flag_key},
+    ).fetchall()
+    return dict(rows)
+
+
+def _read_delivered(population: Population, metric: Metric, since: int, until: int) -> _Delivered:
+    parameters: dict[str, object] = {"since": since, "until": until}
+    if metric.table:
+        rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation(metric)}"
+    else:
+        rows = _EVENTS
+        parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event, "field": metric.field}
+    return _Delivered(*population.connection.execute(_SUMMARY.format(rows=rows), parameters).fetchall()[0])
+
+
+def _join_problem(metric: Metric, cohort: Cohort, delivered: _Delivered) -> str | None:
+    """Say that a source has rows, of which none belongs to a unit."""
+    whose = metric.unit or "unit"
+    if metric.table:
+        path, column = metric.table.path, metric.table.unit
+        example = f"; its column {column!r} has {delivered.example!r}, for example" if delivered.example else ""
+        return f"{path} has no row in the metric's window of any {whose}{example}"
+    if delivered.with_field <= SURELY_SOME:
+        return None
+    return (
+        f"none of {delivered.with_field:,} {metric.event} events joins a {whose} of {' or '.join(cohort.names)} within "
+        f"the metric's window; one has the ID {delivered.example!r}"
+    )
+
+
+def _unit_problem(population: Population, cohort: Cohort, metric: Metric) -> str | None:
+    """Say why the attribute that names a metric's unit cannot be used."""
+    if metric.unit is None:
+        return None
+    members = np.concatenate([group["members"] for group in cohort.groups])
+    if not len(members):
+        if not any(map(len, population.cohort(cohort.names.candidate).groups)):
+            return None
+        others = ", ".join([*attribute_names(population.connection, population.history.contract.flag_key)][:10])
+        return f"no exposure has the attribute {metric.unit}" + (f"; they have: {others}" if others else "")
+
+    largest = members.max() / members.sum()
+    if members.sum() < MANY or largest <= _SWALLOWS or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
+        return None
+    ids = [each for group in cohort.groups for each in group["unit_id"].filter(group["members"] == members.max())]
+    return f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; leave it out where it is unknown"

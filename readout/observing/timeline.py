@@ -1,0 +1,146 @@
+"""The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+import numpy as np
+from pydantic import BaseModel
+
+from contracts.durations import DAY, HOUR
+from contracts.flags import Contract
+from contracts.models import parse_model
+from contracts.times import to_datetime
+from readout.format import listed, moment, rounded, share
+from readout.observed import ordered
+from readout.observing.samples import sample_of
+from readout.result import DayRow, ExperimentRow, Milestone, Timeline
+from sinks.population.history import History
+from sinks.population.population import RELEASE, Population
+from sinks.population.traffic import ALWAYS, Span
+
+_STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.until}
+"""The steps of a timeline, each with the longest release that gets it."""
+
+_FEWEST_UNITS: Final = 10
+"""For a value of one day; fewer would only stretch the chart."""
+
+
+def read_timeline(population: Population, now: int) -> Timeline:
+    """Return the timeline from the experiment's first call to its last."""
+    history, traffic = population.history, population.history.traffic
+    used = traffic.extent(history.span.contains(traffic.first))
+    if used is None:
+        return Timeline()
+
+    step = next(step for step, longest in _STEPS.items() if used.length <= longest)
+    spans = [Span(start, start + step) for start in range(used.since // step * step, used.until, step)]
+    milestones = [*_edits(history, now), *_model_changes(history)]
+    return Timeline(
+        step=step / 1_000_000,
+        days=[*_days(population, spans)],
+        milestones=sorted(milestones, key=lambda milestone: milestone.at),
+    )
+
+
+def describe_outages(history: History, entered: Span) -> Iterator[str]:
+    """Say which time is left out because the flag file marks it as offline."""
+    for outage in history.during(["offline"], entered.since):
+        until = "on" if outage.until == ALWAYS.until else f"to {moment(to_datetime(outage.until))} UTC"
+        yield f"Left out for all variations: offline from {moment(to_datetime(outage.since))} {until}."
+
+
+def describe_restarts(population: Population) -> Iterator[str]:
+    """Say which comparisons began anew within the experiment."""
+    for candidate, since in population.candidates.items():
+        if since > population.history.span.since:
+            yield (
+                f"The comparison of {candidate} restarted on {moment(to_datetime(since))} UTC, when a route or the "
+                "assignment unit changed."
+            )
+
+
+def list_experiments(history: History) -> Iterator[ExperimentRow]:
+    """Yield the experiments of the flag, oldest first."""
+    for key in dict.fromkeys(version.contract.experiment_key for version in history.versions):
+        if key is None:
+            continue
+        used = [each.used for each in history.versions if each.used and each.contract.experiment_key == key]
+        yield ExperimentRow(
+            key=key,
+            from_=to_datetime(min(span.since for span in used)).replace(microsecond=0) if used else None,
+            until=to_datetime(max(span.until for span in used)).replace(microsecond=0) if used else None,
+        )
+
+
+def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
+    history, traffic = population.history, population.history.traffic
+    values: list[dict[str, dict[str, float]]] = [{} for _ in spans]
+    for candidate in population.candidates:
+        units = {metric.unit for metric in history.contract.all_metrics}
+        cohorts = {unit: population.cohort(candidate, RELEASE, unit) for unit in units}
+        for metric in ordered(history.contract):
+            cohort = cohorts[metric.unit]
+            measured = cohort.measure(metric, so_far=population.is_provisional)
+            for name, group, own in zip(cohort.names, cohort.groups, measured.values, strict=True):
+                weights = np.ones(len(group))
+                for span, of_day in zip(spans, values, strict=True):
+                    arm = sample_of(own, weights, metric.quantile, group.rows_in(span)).arm
+                    if arm and arm.count >= _FEWEST_UNITS:
+                        of_day.setdefault(metric.name, {})[name] = rounded(arm.value)
+
+    is_own = history.span.contains(traffic.first)
+    rows = {name: traffic.of(name) & is_own for name in history.contract.variations}
+    for span, of_day in zip(spans, values, strict=True):
+        is_of_day = span.contains(traffic.first)
+        calls = {name: int(traffic.calls[own & is_of_day].sum()) for name, own in rows.items() if own.any()}
+        yield DayRow(to_datetime(span.since), calls, of_day)
+
+
+def _edits(history: History, now: int) -> Iterator[Milestone]:
+    """Yield the edits of the flag file, each at the time of the last call before it."""
+    last_call = 0
+    for number, (before, after) in enumerate(pairwise(history.own_versions), 1):
+        last_call = max(last_call, before.used.until if before.used else 0)
+        has_traffic = any(version.used for version in history.own_versions[number:])
+        time = last_call if has_traffic else now
+        if last_call and (text := _describe_edit(before.contract, after.contract)):
+            is_correction = _changes_the_past(before.contract, after.contract, last_call)
+            yield Milestone(to_datetime(time).replace(microsecond=0), "correction" if is_correction else "edit", text)
+
+
+def _describe_edit(before: Contract, after: Contract) -> str:
+    fields = [*_changed_fields(before.flag, after.flag), *_changed_fields(before.experiment, after.experiment)]
+    if "allocation" in fields and after.allocation:
+        shares = ", ".join(f"{name} {share(value)}" for name, value in after.allocation.items())
+        fields[fields.index("allocation")] = f"allocation ({shares})"
+    return f"Changed {listed(fields)}" if fields else ""
+
+
+def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterator[str]:
+    for name, field in type(after).model_fields.items() if after else ():
+        if getattr(before, name, None) != getattr(after, name):
+            yield str(field.alias)
+
+
+def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
+    """Return whether an edit changes which units count, for a time more than an hour before it."""
+    changes = {since for contract in (before, after) for _, since in contract.states if since < time - HOUR}
+    has_other_states = any(before.state_at(since) != after.state_at(since) for since in changes)
+    return has_other_states or set(before.exclusions) != set(after.exclusions)
+
+
+def _model_changes(history: History) -> Iterator[Milestone]:
+    """Yield the times at which a provider began to answer with another dated version of the planned model."""
+    traffic = history.traffic
+    is_answered = ~traffic.is_incident & history.span.contains(traffic.first)
+    for name, route in history.contract.variations.items():
+        first_calls: dict[str, tuple[int, str]] = {}
+        for model in sorted({model for model, *_ in traffic.route.values if model and route.accepts_model(model)}):
+            is_of_model = traffic.route.where(lambda ran, *_, model=model: ran == model)
+            used = traffic.extent(is_of_model & traffic.of(name) & is_answered)
+            if used and (snapshot := parse_model(model).snapshot):
+                first_calls[snapshot] = min(first_calls.get(snapshot, (ALWAYS.until, "")), (used.since, model))
+
+        for (_, old), (time, new) in pairwise(sorted(first_calls.values())):
+            yield Milestone(to_datetime(time).replace(microsecond=0), "model", f"{name} went from {old} to {new}")

@@ -1,0 +1,137 @@
+"""Control: no signal holds the candidate, and no threshold, segment or recent traffic shows harm."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from contracts.aggregates import traits
+from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
+from readout.assessment import Assessment
+from readout.format import amount, change, plain
+from readout.observed import Sample, SignalSeen
+from readout.proofs.execution import UNANSWERED
+from readout.proofs.proof import Objection, Proof, share_metric
+from readout.result import HarmRow
+from readout.statistics import mean_reaches, quantile_reach
+from readout.verdicts import Standard, values_needed
+
+
+class _Threshold(NamedTuple):
+    """What a rollback rule limits, over the whole phase."""
+
+    name: str
+    kind: str
+    sample: Sample | None
+    values_needed: int
+    above: float | None
+    below: float | None = None
+
+
+def prove_control(assessment: Assessment) -> Proof:
+    harms = [*_threshold_harms(assessment), *_segment_harms(assessment), *_recent_harms(assessment)]
+    objections = [*_signal_objections(assessment)]
+    objections += [Objection(harm.kind, harm.text, breaks=True, metrics=[harm.metric], harm=harm) for harm in harms]
+
+    figure = "No signal is open, and no threshold is exceeded."
+    if assessment.is_comparable:
+        segments = len({(row.attribute, row.value) for row in assessment.segments})
+        where = f"in {segments} segments or " if segments > 1 else ""
+        figure = f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days."
+    return Proof("control", figure, objections)
+
+
+def holds(signal: SignalSeen, variation: str) -> bool:
+    """Return whether a signal keeps a variation from being expanded."""
+    return signal.holds and signal.variation in {variation, None}
+
+
+def _signal_objections(assessment: Assessment) -> Iterator[Objection]:
+    name = assessment.names.candidate
+    signals = [signal for signal in assessment.observed.signals if holds(signal, name)]
+    if issues := [signal for signal in signals if signal.is_severe_issue]:
+        count = "A severe issue holds" if len(issues) == 1 else f"{len(issues)} severe issues hold"
+        text = f"{count} {name} until its route changes, or until: evidence signals ack {issues[0].id[:8]} --why TEXT"
+        yield Objection("rollback_rule", f"{text}.", breaks=True)
+    if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
+        yield Objection("rollback_rule", f"A rollback rule has fired for {name}.", breaks=True)
+    if any(signal.severity != "severe" for signal in signals):
+        yield Objection("rollback_rule", "Telemetry is missing: see evidence signals.")
+
+
+def _threshold_harms(assessment: Assessment) -> Iterator[HarmRow]:
+    """Yield the rules whose threshold the candidate exceeds over the whole phase, beyond sampling error."""
+    thresholds = {name: _threshold(assessment, rule) for name, rule in assessment.contract.rollback_rules.items()}
+    level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
+    for rule, threshold in thresholds.items():
+        sample = threshold.sample if threshold else None
+        if threshold is None or sample is None or sample.arm is None or sample.arm.count < threshold.values_needed:
+            continue
+
+        errors = level.errors(sample.arm.count)
+        reach, _ = mean_reaches(sample.arm, sample.arm, errors, rare=float(threshold.kind == "proportion"))
+        if sample.ladder:
+            reach = quantile_reach(sample.ladder, errors)
+
+        if threshold.above is not None and reach.value - reach.down > threshold.above:
+            limit = f"above the threshold of {amount(threshold.above, threshold.kind)}"
+        elif threshold.below is not None and reach.value + reach.up < threshold.below:
+            limit = f"below the threshold of {amount(threshold.below, threshold.kind)}"
+        else:
+            continue
+        name = assessment.names.candidate
+        text = f"Over all units of {name}, {plain(threshold.name)} is {amount(reach.value, threshold.kind)}, {limit}."
+        yield HarmRow(kind="threshold", variation=name, metric=threshold.name, value=rule, text=text)
+
+
+def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
+    rates, fewest = assessment.trial.calls.rates, values_needed(share_metric(""))
+    match rule:
+        case FallbackRule():
+            return _Threshold("the fallback rate", "proportion", rates.get("fallback"), fewest, rule.above)
+        case FailureRule():
+            sample = rates.get("unanswered" if rule.cancelled else "failure")
+            return _Threshold("the failure rate", "proportion", sample, fewest, rule.above)
+        case MetricRule():
+            metric = assessment.contract.metric(rule.metric)
+            if metric.per_call:  # rules judge each unit's mean, which the readout does not compute
+                return None
+            # A value that still grows is too low so far.
+            may_be_low = assessment.rows[metric.name].is_provisional and traits(metric.aggregate).grows
+            sample = assessment.trial.metrics[metric.name].overall.candidate
+            below = None if may_be_low else rule.below
+            return _Threshold(metric.name, metric.kind, sample, values_needed(metric), rule.above, below)
+        case _:
+            return None
+
+
+def _segment_harms(assessment: Assessment) -> Iterator[HarmRow]:
+    """Yield the harmed segments of metrics that are not known to be worse for all units."""
+    for row in assessment.segments:
+        if row.role != "other" and row.verdict == "worse" and assessment.rows[row.name].verdict != "worse":
+            yield HarmRow(
+                kind="segment",
+                variation=row.variation,
+                metric=row.name,
+                attribute=row.attribute,
+                value=row.value,
+                text=f"Worse on {plain(row.name)} for {row.attribute} {row.value} ({change(row)}).",
+            )
+
+
+def _recent_harms(assessment: Assessment) -> Iterator[HarmRow]:
+    """Yield the metrics that recent traffic shows to be worse, though the first windows of all units do not."""
+    trial = assessment.trial
+    recent = [(metric, trial.metrics[metric.name]) for metric in assessment.deciding]
+    standard = Standard(assessment.budget.recent(len(recent) + 1), may_win=False)
+    if assessment.observed.phase == "internal":
+        return
+
+    for metric, seen in [*recent, (UNANSWERED, trial.calls.unanswered)]:
+        overall = assessment.rows.get(metric.name) or assessment.effect_row(metric, seen.overall, standard)
+        if overall.verdict == "worse" or seen.coverage.problem:
+            continue
+        rows = {days: assessment.effect_row(metric, pair, standard) for days, pair in seen.recent.items()}
+        if days := next((days for days, row in rows.items() if row.verdict == "worse"), None):
+            text = f"Worse on {plain(metric.name)} in the traffic of the {days} ({change(rows[days])})."
+            yield HarmRow(
+                kind="recent", variation=assessment.names.candidate, metric=metric.name, value=days, text=text
+            )

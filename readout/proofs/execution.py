@@ -1,0 +1,86 @@
+"""Execution: the candidate's route really ran, and answered."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from contracts.margins import Margin
+from readout.assessment import Assessment
+from readout.format import amount, plain, share
+from readout.observed import MANY, Pair, Sample
+from readout.proofs.proof import Objection, Proof, share_metric
+from readout.verdicts import TOLERATED, Standard, compare, contrast_needed
+
+UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(TOLERATED, is_relative=False))
+
+_MOSTLY: Final = 0.5
+_HARDLY: Final = 0.05
+
+
+def prove_execution(assessment: Assessment) -> Proof:
+    calls = assessment.trial.calls
+    figure = f"{share(calls.own_route)} of {assessment.names.candidate}'s calls ran its route"
+    if calls.unanswered.overall.candidate.arm:
+        figure += f"; {_unanswered(assessment, calls.unanswered.overall)}"
+
+    objections = [*_failure_objections(assessment), *_route_objections(assessment)]
+    return Proof("execution", f"{figure}.", objections or [*_dilution_objections(assessment)])
+
+
+def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
+    pair = assessment.trial.calls.unanswered.overall
+    text = f"Of {assessment.names.candidate}'s calls, {_unanswered(assessment, pair)}."
+    if not assessment.is_comparable:
+        if _value(pair.candidate) > _MOSTLY:
+            yield Objection("failures", text)
+        return
+
+    if compare(pair, UNANSWERED, Standard(assessment.budget.calls())).verdict == "worse":
+        yield Objection("failures", text, breaks=True)
+    elif _value(pair.candidate) - _value(pair.control) > TOLERATED:
+        yield Objection("failures", text)
+
+
+def _route_objections(assessment: Assessment) -> Iterator[Objection]:
+    calls, names = assessment.trial.calls, assessment.names
+    fallbacks = _value(calls.rates.get("fallback"))
+    if not assessment.trial.units.candidate:
+        yield Objection("route", f"No exposure of {names.candidate} has come.")
+    elif calls.own_route < _MOSTLY and max(fallbacks, calls.control_route) > _MOSTLY / 2:
+        instead = "used a fallback" if fallbacks >= calls.control_route else f"ran that of {names.control}"
+        yield Objection(
+            "route",
+            f"Only {share(calls.own_route)} of {names.candidate}'s calls ran its route; "
+            f"{share(max(fallbacks, calls.control_route))} {instead}.",
+            breaks=calls.own_route < _HARDLY and assessment.trial.units.candidate >= MANY,
+        )
+    elif (drifted := max(_value(calls.rates.get("route_drift")), 1 - calls.own_route)) > _MOSTLY:
+        yield Objection(
+            "route",
+            f"{share(drifted)} of {names.candidate}'s units ran another route than the flag file names. If only the "
+            "names differ, correct them in the flag file; see evidence doctor.",
+        )
+
+
+def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:
+    """Yield the metrics that must be shown to be no worse, and cannot be, because the variations ran too much alike."""
+    for metric in assessment.deciding if assessment.is_comparable else ():
+        row = assessment.rows[metric.name]
+        needs_margin = metric.role == "guardrail" or metric.margin is not None
+        if needs_margin and row.verdict == "open" and row.contrast < contrast_needed(metric):
+            cause = f"each {metric.unit} meets both variations" if metric.unit else "of fallbacks or crossover"
+            yield Objection(
+                "dilution",
+                f"Non-inferiority on {plain(metric.name)} cannot be shown because {cause}: the contrast between the "
+                f"routes that ran is {share(max(row.contrast, 0))}, and it needs {share(contrast_needed(metric))}.",
+                metrics=[metric.name],
+            )
+
+
+def _unanswered(assessment: Assessment, pair: Pair) -> str:
+    candidate, control = (amount(_value(sample), "proportion") for sample in reversed(pair))
+    against = f", against {control} in {assessment.names.control}" if pair.control.arm else ""
+    return f"{candidate} failed or were cancelled{against}"
+
+
+def _value(sample: Sample | None) -> float:
+    return sample.arm.value if sample and sample.arm else 0.0

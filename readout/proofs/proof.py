@@ -1,0 +1,46 @@
+"""What the four proofs have in common."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from contracts.flags import Metric
+from contracts.margins import Margin
+from readout.result import HarmRow, ProofName, ProofStatus, Rule
+
+
+@dataclass(frozen=True, slots=True)
+class Objection:
+    """Why a proof is not shown."""
+
+    rule: Rule
+    text: str
+    breaks: bool = False
+    """Whether waiting cannot help."""
+    metrics: Sequence[str] = ()
+    harm: HarmRow | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Proof:
+    """One proof for one candidate."""
+
+    name: ProofName
+    figure: str
+    """What shows it, if nothing objects."""
+    objections: Sequence[Objection]
+
+    @property
+    def status(self) -> ProofStatus:
+        if any(objection.breaks for objection in self.objections):
+            return "broken"
+        return "not_shown" if self.objections else "shown"
+
+    @property
+    def text(self) -> str:
+        worst_first = sorted(self.objections, key=lambda objection: not objection.breaks)
+        return " ".join(objection.text for objection in worst_first[:2]) or self.figure
+
+
+def share_metric(name: str, margin: Margin | None = None) -> Metric:
+    """Return a proportion that should be low, to compare something that the flag file does not define."""
+    return Metric(name, "", None, "proportion", "mean", 0, "decrease", role="guardrail", margin=margin)

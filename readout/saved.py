@@ -1,0 +1,208 @@
+"""The file of `evidence readout --save`, with which `--from` gives the same figures after merges and deletions."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+import msgspec
+
+from contracts.comparison import Arm
+from contracts.errors import SettingsError
+from contracts.flags import load_contract
+from readout.observed import (
+    NOTHING,
+    Coverage,
+    Losses,
+    MetricSeen,
+    Observed,
+    Pair,
+    Point,
+    Sample,
+    Segment,
+    SignalSeen,
+    Trial,
+    ordered,
+)
+from readout.result import PeriodRow
+from readout.statistics import SPLIT_LEVEL, split_p_value
+from sinks.population.cohort import Both
+
+_FORMAT: Final = 3
+"""Raised whenever earlier versions could not read the file."""
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True)
+class Checkpoints:
+    """What files of format 1 have: which facts counted. They are read from the lake again."""
+
+    flag_key: str
+    epoch: int
+    contract_version: str
+    as_of: datetime
+    checkpoints: Mapping[int, int]
+    """The newest checkpoint by partition whose facts count."""
+    refused: Mapping[str, int]
+    unaccounted: int
+
+
+@dataclass(frozen=True)
+class _File(Generic[_T]):
+    format: int
+    observed: _T
+
+
+def text_to_save(observed: Observed) -> str:
+    """Return the text that `read_saved` reads."""
+    return msgspec.json.format(msgspec.json.encode(_File(_FORMAT, observed))).decode() + "\n"
+
+
+def read_saved(file: Path, flag_key: str) -> Observed | Checkpoints:
+    """Read what `--save` wrote for the flag, in this version or an earlier one."""
+    try:
+        saved = _decode(file)
+    except (OSError, msgspec.MsgspecError) as error:
+        raise SettingsError(f"--from {file}: {error}; name a file that evidence readout --save wrote") from None
+    if saved.flag_key != flag_key:
+        raise SettingsError(f"--from {file} is of the flag {saved.flag_key}; run: evidence readout {saved.flag_key}")
+    return saved
+
+
+def _decode(file: Path) -> Observed | Checkpoints:
+    text = file.read_bytes()
+    match msgspec.json.decode(text, type=dict[str, object]).get("format", 1):
+        case 1:
+            return msgspec.json.decode(text, type=Checkpoints)
+        case 2:
+            return msgspec.json.decode(text, type=_File[_Format2]).observed.upgrade()
+        case int(number) if number > _FORMAT:
+            raise SettingsError(f"--from {file} was written by a later version, in format {number}; upgrade to read it")
+        case _:
+            return msgspec.json.decode(text, type=_File[Observed]).observed
+
+
+@dataclass(frozen=True, slots=True)
+class _Sample2:
+    arm: Arm | None
+    units: int
+    read: int
+
+    def upgrade(self) -> Sample:
+        known = self.arm.count / self.units if self.arm and self.units else 0.0
+        return Sample(self.arm, self.units, self.read, known, may_be_negative=True)
+
+
+_Samples2 = Mapping[str, _Sample2]
+
+
+@dataclass(frozen=True, slots=True)
+class _Point2:
+    at: datetime
+    samples: _Samples2
+
+
+@dataclass(frozen=True, slots=True)
+class _Segment2:
+    attribute: str
+    value: str
+    samples: _Samples2
+
+
+@dataclass(frozen=True, slots=True)
+class _Format2:
+    """Of version 0.1.0: one period, with the samples of all variations side by side."""
+
+    flag_key: str
+    epoch: int
+    as_of: datetime
+    contract: str
+    chosen_later: Sequence[str]
+    units: Mapping[str, int]
+    lately: Mapping[str, int]
+    first: datetime | None
+    last: datetime | None
+    metrics: Mapping[str, _Samples2]
+    clean: _Samples2
+    trend: Mapping[str, Sequence[_Point2]]
+    stopped: Mapping[str, datetime]
+    segments: Sequence[_Segment2]
+    marks: Mapping[str, Mapping[str, int]]
+    refused: Mapping[str, int]
+    unaccounted: int
+    signals: Sequence[SignalSeen]
+    sql: str
+    unread: Mapping[str, str] = field(default_factory=dict)
+    deleted: Sequence[str] = ()
+
+    def upgrade(self) -> Observed:
+        contract = load_contract(self.contract, f"{self.flag_key}.yaml")
+        names = contract.allocation or [name for name in contract.variations if name in self.units]
+        control = contract.control
+        candidates = [name for name in names if name != control]
+        lately = min(self._days, 7)
+        return Observed(
+            flag_key=self.flag_key,
+            epoch=self.epoch,
+            as_of=self.as_of,
+            contract=self.contract,
+            units={name: self.units.get(name, 0) for name in (control, *candidates) if name},
+            per_day={name: count / lately for name, count in self.lately.items() if lately},
+            first=self.first,
+            last=self.last,
+            trials={name: self._trial(Both(control, name)) for name in candidates if control},
+            marks=self.marks,
+            losses=Losses(self.refused, unaccounted=self.unaccounted),
+            signals=[replace(signal, holds=self._holds(signal)) for signal in self.signals],
+            chosen_later=self.chosen_later,
+            sql=self.sql,
+            deleted=self.deleted,
+            has_equal_budget=True,
+        )
+
+    @property
+    def _days(self) -> float:
+        return (self.last - self.first) / timedelta(days=1) if self.first and self.last else 0.0
+
+    def _holds(self, signal: SignalSeen) -> bool:
+        return signal.ended is None or (signal.is_severe_issue and self.as_of - signal.time < timedelta(days=1))
+
+    def _trial(self, names: Both[str]) -> Trial:
+        contract = load_contract(self.contract, f"{self.flag_key}.yaml")
+        units = Both(*(self.units.get(name, 0) for name in names))
+        shares = [contract.allocation.get(name, 0) for name in names]
+        is_declared = None
+        if all(shares):
+            is_declared = split_p_value(units, [share / sum(shares) for share in shares]) >= SPLIT_LEVEL
+
+        period = PeriodRow(
+            variation=names.candidate,
+            from_=self.first or self.as_of,
+            until=self.last or self.as_of,
+            control_units=units.control,
+            units=units.candidate,
+            weight=float(all(units)),
+            is_declared=is_declared,
+        )
+        metrics = {metric.name: self._metric(metric.name, names) for metric in ordered(contract)}
+        for name in [*metrics][:1]:
+            segments = [Segment(each.attribute, each.value, _pair(each.samples, names)) for each in self.segments]
+            metrics[name] = replace(metrics[name], segments=segments)
+        return Trial(units, metrics, [period], _pair(self.clean, names))
+
+    def _metric(self, name: str, names: Both[str]) -> MetricSeen:
+        coverage = Coverage(problem=self.unread.get(name))
+        if since := self.stopped.get(name):
+            coverage = replace(coverage, gaps=[(since, self.last or since)], has_tail=True, lacks_field=True)
+        return MetricSeen(
+            _pair(self.metrics[name], names),
+            coverage=coverage,
+            days=(self.as_of - (self.first or self.as_of)) / timedelta(days=1),
+            trend=[Point(point.at, _pair(point.samples, names)) for point in self.trend.get(name, ())],
+        )
+
+
+def _pair(samples: _Samples2, names: Both[str]) -> Pair:
+    return Both(*(samples[name].upgrade() if name in samples else NOTHING for name in names))

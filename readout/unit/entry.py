@@ -1,0 +1,74 @@
+"""How one unit counts in the readout, by the code that selects the readout's units."""
+
+import time
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Self
+
+import duckdb
+import numpy as np
+
+from contracts.flags import Metric
+from contracts.times import to_datetime, to_microseconds
+from sinks.population.cohort import values_of
+from sinks.population.entries import Group
+from sinks.population.history import History
+from sinks.population.population import Population
+
+
+@dataclass(frozen=True)
+class UnitEntry:
+    """The entry of a unit in the compared phase."""
+
+    population: Population
+    """It has no other assigned unit."""
+    variation: str | None
+    """None if the unit does not count."""
+
+    @classmethod
+    def read(cls, connection: duckdb.DuckDBPyConnection, history: History, unit_id: str) -> Self:
+        contract = history.contract
+        control = contract.control or next(iter(contract.variations))
+        population = Population(connection, history, history.phase_at(time.time_ns() // 1_000), control, only=unit_id)
+        counted = (name for name, group in population.groups().items() if len(group))
+        return cls(population, next(counted, None))
+
+    @property
+    def entered_at(self) -> datetime:
+        return to_datetime(int(self._group.entered_at[0]))
+
+    @property
+    def known_until(self) -> datetime:
+        return to_datetime(int(self.population.horizon.by_partition[self._group["partition"][0]]))
+
+    def has(self, mark: str) -> bool:
+        return bool(self._group[mark][0])
+
+    def value(self, metric: Metric) -> tuple[float | None, bool]:
+        """Return the unit's value of a metric, and whether its window has ended."""
+        population, group = self.population, self._group
+        known_until = np.min(population.horizon.known_until(metric, group["partition"]))
+        has_ended = bool(group.entered_at[0] + metric.window_us <= known_until)
+
+        # A customer's value belongs to the unit with which the customer entered.
+        rows = np.array([0])
+        if metric.unit is not None:
+            group = population.groups(metric.unit)[self.variation or ""]
+            rows = np.flatnonzero(np.array(group["assigned_id"]) == population.only)
+        if (
+            not len(rows)
+            or not has_ended
+            or group.entered_at[rows[0]] < population.horizon.known_since(metric, population.history)
+        ):
+            return None, has_ended
+
+        value = values_of(group, metric, np.ones(len(group), bool)).means[rows[0]]
+        return (None if np.isnan(value) else float(value)), has_ended
+
+    def reason_against(self, exposed_at: datetime) -> str:
+        """Say why an exposure of the unit does not count."""
+        return f"it was exposed {self.population.why_not_at(to_microseconds(exposed_at))}"
+
+    @property
+    def _group(self) -> Group:
+        return self.population.groups()[self.variation or ""]

@@ -1,0 +1,206 @@
+"""A candidate beside control: their units, the weight of each, and whose metrics count."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Generic, NamedTuple, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.aggregates import traits
+from contracts.durations import HOUR, MINUTE
+from contracts.flags import Metric, Ratio
+from sinks.formats.arrays import Booleans
+from sinks.population.entries import Group
+from sinks.population.history import History
+from sinks.population.horizon import Horizon
+from sinks.population.periods import Minutes, Period, find_periods
+from sinks.population.silences import find_silences, find_stops
+from sinks.population.traffic import ALWAYS, Span
+
+Floats = npt.NDArray[np.float64]
+
+_T = TypeVar("_T")
+
+
+class Both(NamedTuple, Generic[_T]):
+    """Something of control, and the same of the candidate."""
+
+    control: _T
+    candidate: _T
+
+
+@dataclass(frozen=True, slots=True)
+class Values:
+    """A metric for the units of a group. It is the sum of their `total` divided by the sum of their `size`."""
+
+    is_due: Booleans
+    """Whose value is known, or known to be absent."""
+    is_read: Booleans
+    """For whom any row came."""
+    total: Floats
+    """NaN without a value."""
+    size: Floats | None = None
+    """The denominator of a ratio, or the number of calls; None for 1."""
+    calls: pa.ListArray | None = None
+    """The single values, if the metric compares calls."""
+
+    @property
+    def means(self) -> Floats:
+        """Each unit's value; for a metric that compares calls, their mean."""
+        return self.total if self.calls is None or self.size is None else self.total / np.maximum(self.size, 1)
+
+
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    """A metric in a cohort."""
+
+    values: Both[Values]
+    uncovered: Sequence[Span] = ()
+    """The entry times of units for which the source delivered nothing that joins; their values are unknown."""
+    uncovered_units: int = 0
+    pending_units: int = 0
+    """Units whose window has not ended yet."""
+
+
+@dataclass(frozen=True)
+class Cohort:
+    """The units that entered control or one candidate in one scope."""
+
+    history: History
+    horizon: Horizon
+    names: Both[str]
+    groups: Both[Group]
+
+    @cached_property
+    def periods(self) -> list[Period]:
+        edits = [allocation.used.until for allocation in self.history.allocations[:-1] if allocation.used]
+        return find_periods(self.groups.control.entered_at, self.groups.candidate.entered_at, edits)
+
+    @property
+    def is_concurrent(self) -> bool:
+        """Whether both variations ever got units at the same time. If not, their values can only be described."""
+        return any(period.weight for period in self.periods)
+
+    @cached_property
+    def weights(self) -> Both[Floats]:
+        """The weight of each unit: in each period, the weights of each variation add up to that of the period."""
+        if not self.is_concurrent:
+            return Both(*(np.ones(len(group)) for group in self.groups))
+        weights = np.array([period.weight for period in self.periods])
+        units = np.array([[period.control, period.candidate] for period in self.periods]).T
+        return Both(*(np.repeat(weights / np.maximum(counts, 1), counts) for counts in units))
+
+    @cached_property
+    def stops(self) -> Both[list[Span]]:
+        """The times in which each variation got no traffic while others did, as after a rollback or a full rollout."""
+        traffic, times = self.history.traffic, self.history.traffic.slot_times
+        everything = traffic.by_slot(np.ones(len(traffic.calls), bool))
+
+        # A unit's calls come together, so it takes more of them to be sure.
+        calls = np.concatenate([group["calls"] for group in self.groups]).astype(np.float32)
+        burst = float(calls @ calls / max(calls.sum(), 1)) or 1.0
+
+        def stops_of(name: str) -> Iterator[Span]:
+            for run in find_stops(everything, traffic.by_slot(traffic.of(name)), burst):
+                yield Span(int(times[run.start]), int(times[run.stop]) if run.stop < len(times) else ALWAYS.until)
+
+        return Both(*([*stops_of(name)] for name in self.names))
+
+    def measure(self, metric: Metric | Ratio, *, so_far: bool = False) -> Measurement:
+        """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
+
+        With `so_far`, windows need not have ended. Both variations are cut short alike, so harm is still real.
+        """
+        if isinstance(metric, Ratio):
+            numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
+            worse = max(numerator, denominator, key=lambda part: (part.uncovered_units, part.pending_units))
+            return replace(worse, values=Both(*map(_divide, numerator.values, denominator.values)))
+
+        duration = _time_to_settle(metric) if so_far else metric.window_us
+        has_ended = [
+            group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration for group in self.groups
+        ]
+        values = Both(
+            *(self._values(group, metric, ended) for group, ended in zip(self.groups, has_ended, strict=True))
+        )
+        uncovered = self._find_uncovered(metric, values)
+
+        uncovered_units = pending_units = 0
+        for group, own, ended, weights in zip(self.groups, values, has_ended, self.weights, strict=True):
+            pending_units += int(np.count_nonzero(weights[~ended]))
+            for span in uncovered:
+                rows = group.rows_in(span)
+                uncovered_units += int(np.count_nonzero(own.is_due[rows] & (weights[rows] > 0)))
+                own.is_due[rows] = False
+        return Measurement(values, uncovered, uncovered_units, pending_units)
+
+    def _values(self, group: Group, metric: Metric, has_ended: Booleans) -> Values:
+        is_due = has_ended.copy()
+        is_due[group.rows_in(Span(0, self.horizon.known_since(metric, self.history)))] = False
+
+        # A stop cuts short the windows of one variation's units; these are dropped in both.
+        reach = min(metric.window_us, self._activity)
+        for time in (self.history.span.until, *(stop.since for stops in self.stops for stop in stops)):
+            is_due[group.rows_in(Span(time - reach, time))] = False
+
+        return values_of(group, metric, is_due)
+
+    @cached_property
+    def _activity(self) -> int:
+        """How long after their entry 99% of units have made their last call: minutes for conversations, in µs."""
+        seconds = np.concatenate([group["active_seconds"] for group in self.groups])
+        active = seconds[seconds > 0]
+        rank = len(active) - len(seconds) // 100 - 1
+        return int(np.partition(active, rank)[rank]) * 1_000_000 if rank >= 0 else 0
+
+    @cached_property
+    def _minutes(self) -> Minutes:
+        return Minutes.of(*(group.entered_at for group in self.groups))
+
+    def _find_uncovered(self, metric: Metric, values: Both[Values]) -> list[Span]:
+        """Return the entry times in which no unit has a row, though the source's usual rate predicts many."""
+        minutes = self._minutes
+        units = np.zeros(len(minutes.starts), np.int64)
+        rows = np.zeros(len(minutes.starts), np.int64)
+        for group, own in zip(self.groups, values, strict=True):
+            # A guardrail that fires says nothing of the time in which it does not. One that reports "no" does.
+            delivers = own.is_read & (own.total <= 0) if metric.reads == "guardrail" else own.is_read
+            units += minutes.count(group.entered_at[own.is_due])
+            rows += minutes.count(group.entered_at[own.is_due & delivers])
+
+        starts = minutes.starts[units > 0]
+        runs = find_silences(units[units > 0], rows[units > 0])
+        return [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
+
+
+def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
+    """Return a metric for the units of a group."""
+    column = group[group.entries.metric_columns[metric.name]]
+    if metric.per_call:
+        return _per_call(is_due, column)
+    is_read = ~np.isnan(column)
+    return Values(is_due, is_read, column if metric.missing is None else np.where(is_read, column, metric.missing))
+
+
+def _time_to_settle(metric: Metric) -> int:
+    """Return how long after its entry a unit's value so far can be compared, in µs."""
+    # Whether something happened at all must wait: a variation in which it only happens later would seem worse.
+    if metric.kind == "proportion" and traits(metric.aggregate).grows:
+        return metric.window_us
+    return min(metric.window_us, HOUR)
+
+
+def _per_call(is_due: Booleans, calls: pa.ListArray) -> Values:
+    unit = pc.list_parent_indices(calls).to_numpy()
+    size = np.bincount(unit, minlength=len(calls)).astype(float)
+    total = np.bincount(unit, calls.flatten().to_numpy(), minlength=len(calls))
+    return Values(is_due, size > 0, np.where(size > 0, total, np.nan), size, calls)
+
+
+def _divide(numerator: Values, denominator: Values) -> Values:
+    total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
+    return Values(numerator.is_due & denominator.is_due, ~np.isnan(total), total, denominator.total)

@@ -1,0 +1,201 @@
+"""Reads entries: units at their first exposure in a scope, with their calls and metrics, as arrays.
+
+A unit enters at its first exposure, whichever metric window of the join that belongs to. It stays in that variation
+(intention to treat), and keeps the events of every variation it was exposed to.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+import duckdb
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.flags import Contract, Metric, unit_kind
+from sinks.formats.arrays import Coded, Integers
+from sinks.population.history import History
+from sinks.population.routes import drift_condition, route_tests
+from sinks.population.traffic import Span
+from sinks.query.metrics import EventName, Source, sources_of
+from sinks.query.templates import render
+
+_BATCH: Final = 500_000
+
+
+@dataclass(frozen=True, slots=True)
+class EntryQuery:
+    """Which entries to read."""
+
+    scopes: Mapping[str, Sequence[Span]]
+    """By name; at most eight. A unit has one entry in each scope in which it was exposed."""
+    variations: Sequence[str]
+    """Those that are compared."""
+    unit: str | None = None
+    """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
+    attributes: Sequence[str] = ()
+    by_unit: Collection[EventName] = ()
+    """The events that may name no flag."""
+    with_ids: bool = False
+    only: str | None = None
+    """The ID of an assigned unit, to read no others."""
+
+
+@dataclass(frozen=True)
+class Entries:
+    """Columns with one row per entry, ordered by variation and time. `entries.sql` defines them."""
+
+    query: EntryQuery
+    columns: Mapping[str, Any]
+    """Texts are `Coded`, lists and IDs are Arrow arrays, and all others NumPy arrays, with NaN for no value."""
+    metric_columns: Mapping[str, str]
+
+    @classmethod
+    def read(cls, connection: duckdb.DuckDBPyConnection, history: History, query: EntryQuery) -> Self:
+        sources = _sources(history, query)
+        # DuckDB cannot estimate the open events, and would build its hash tables from the larger side of a join.
+        connection.execute("SET disabled_optimizers = 'build_side_probe_side'")
+        try:
+            batches = connection.sql(_sql(history, query, sources)).to_arrow_reader(_BATCH)
+            columns = _in_order(_collect(batches))
+        finally:
+            connection.execute("RESET disabled_optimizers")
+        names = {column.metric.name: column.name for source in sources for column in source.columns}
+        return cls(query, columns, names)
+
+    def group(self, variation: str, scope: str) -> "Group":
+        """Return the units that entered a scope in a variation."""
+        bit = 1 << [*self.query.scopes].index(scope)
+        is_member = self.columns["variation"].where(lambda name: name == variation)
+        is_member &= (self.columns["scopes"] & bit) > 0
+
+        rows = np.flatnonzero(is_member)
+        if len(rows) and rows[-1] - rows[0] == len(rows) - 1:  # a slice copies nothing
+            return Group(self, slice(int(rows[0]), int(rows[-1]) + 1))
+        return Group(self, rows)
+
+
+@dataclass(frozen=True)
+class Group:
+    """The units of one variation in one scope, in order of entry."""
+
+    entries: Entries
+    rows: Integers | slice
+
+    def __len__(self) -> int:
+        return self.rows.stop - self.rows.start if isinstance(self.rows, slice) else len(self.rows)
+
+    def __getitem__(self, column: str) -> Any:  # noqa: ANN401 - the type depends on the column
+        return _take(self.entries.columns[column], self.rows)
+
+    @property
+    def entered_at(self) -> Integers:
+        times: Integers = self["entered_at"]
+        return times
+
+    def rows_in(self, span: Span) -> slice:
+        """Return the units that entered in a span."""
+        return slice(*np.searchsorted(self.entered_at, span))
+
+    def attribute(self, name: str) -> Coded:
+        """Return an attribute at entry."""
+        values: Coded = self[f"attribute_{self.entries.query.attributes.index(name)}"]
+        return values
+
+    def ran(self, variation: str, window: int) -> npt.NDArray[np.float64]:
+        """Return the share of each unit's calls in a metric window that ran a variation's route."""
+        percent = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
+        return np.asarray(percent / 100)
+
+
+def _sources(history: History, query: EntryQuery) -> list[Source]:
+    """Return the sources of the unit's metrics; the first one has the lake's events."""
+    metrics = {
+        metric.name: metric
+        for metric in history.contract.all_metrics
+        if isinstance(metric, Metric) and metric.unit == query.unit
+    }
+    sources = sources_of(metrics, [version.contract for version in history.versions], query.by_unit)
+    own = [source for source in sources if source.unit == query.unit]
+    events = next((source for source in own if source.table is None), Source("events_source", query.unit, None, ()))
+    return [events, *(source for source in own if source.table)]
+
+
+def _sql(history: History, query: EntryQuery, sources: Sequence[Source]) -> str:
+    contract, traffic = history.contract, history.traffic
+    windows = {metric.window_us for metric in contract.all_metrics if metric.unit == query.unit} | {contract.window_us}
+    named_units = {name for name in traffic.unit.values if name}
+    return render(
+        "population/entries.sql",
+        flag_key=contract.flag_key,
+        contract=contract,
+        sources=sources,
+        scopes=query.scopes.values(),
+        offline=history.during(["offline"]),
+        windows=sorted(windows),
+        longest_window=max(windows),
+        routes=[*route_tests(contract, query.variations, traffic)],
+        has_drifted=drift_condition(contract, traffic),
+        attributes=query.attributes,
+        other_units=sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
+        has_old_events=traffic.unit.where(lambda name: name is None).any(),
+        uses_facts=query.unit is None,
+        same_eligibility=[*_same_eligibility(history, query.attributes)],
+        with_ids=query.with_ids or query.unit is not None,
+        only=query.only,
+    )
+
+
+def _same_eligibility(history: History, attributes: Sequence[str]) -> Iterator[str]:
+    """Yield the versions whose facts exclude the same units as the current flag file, and keep these attributes."""
+
+    def eligibility(contract: Contract) -> tuple[object, ...]:
+        return contract.unit, contract.eligible_segment, set(contract.exclusions)
+
+    for version in history.versions:
+        kept = version.contract.attributes
+        has_attributes = kept is None or set(attributes) <= set(kept)
+        if has_attributes and eligibility(version.contract) == eligibility(history.contract):
+            yield version.contract.version
+
+
+def _collect(batches: pa.RecordBatchReader) -> dict[str, pa.ChunkedArray]:
+    """Return the columns; texts other than IDs become dictionary codes as they come, which saves most of the memory."""
+    chunks: dict[str, list[pa.Array]] = {field.name: [] for field in batches.schema}
+    empty = pa.RecordBatch.from_pylist([], batches.schema)
+    for batch in (batch for part in ([empty], batches) for batch in part):
+        for name, column in zip(batch.column_names, batch.columns, strict=True):
+            is_category = pa.types.is_string(column.type) and not name.endswith("_id")
+            chunks[name].append(column.dictionary_encode() if is_category else pa.concat_arrays([column]))
+    return {name: pa.chunked_array(parts) for name, parts in chunks.items()}
+
+
+def _in_order(unordered: dict[str, pa.ChunkedArray]) -> dict[str, Any]:
+    """Sort the columns by variation and time. Empties `unordered` on the way, so that only one column exists twice."""
+    variation = _as_array(unordered["variation"])
+    order = np.argsort(unordered["entered_at"].to_numpy(), kind="stable")
+    order = order[np.argsort(variation.codes[order], kind="stable")]
+
+    columns = {}
+    for name in [*unordered]:
+        columns[name] = _take(_as_array(unordered.pop(name)), order)
+        pa.default_memory_pool().release_unused()
+    return columns
+
+
+def _as_array(column: pa.ChunkedArray) -> Any:  # noqa: ANN401 - the type depends on the column
+    if pa.types.is_dictionary(column.type):
+        coded = Coded.of(column)
+        return Coded(coded.codes.astype(np.min_scalar_type(len(coded.values))), coded.values)
+    if pa.types.is_list(column.type) or pa.types.is_string(column.type):
+        return column.combine_chunks()
+    return column.to_numpy()
+
+
+def _take(column: Any, rows: Integers | slice) -> Any:  # noqa: ANN401 - the type depends on the column
+    if isinstance(column, Coded):
+        return column.at(rows)
+    if isinstance(column, pa.Array) and not isinstance(rows, slice):
+        return column.take(pa.array(rows))
+    return column[rows]

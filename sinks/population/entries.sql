@@ -1,0 +1,249 @@
+{% import "query/metrics.sql" as metrics %}
+{% set flag = flag_key | literal %}
+{% set events = sources[0] %}
+
+{% macro overlaps(spans, first, last) -%}
+(false {% for span in spans %} OR (epoch_us({{ last }}) >= {{ span.since }} AND epoch_us({{ first }}) < {{ span.until }}){% endfor %})
+{%- endmacro %}
+
+{# A number with one bit for each scope that contains a time. #}
+{% macro scopes_at(time) -%}
+(0 {% for spans in scopes %} + {{ 2 ** loop.index0 }} * {{ overlaps(spans, time, time) }}::INTEGER{% endfor %})::UTINYINT
+{%- endmacro %}
+
+{# Whether a call ran the route of a variation. A call without an answer is taken to have tried its own. #}
+{% macro ran(route, is_unanswered, fell_back) -%}
+CASE
+    WHEN variation = {{ route.variation | literal }} AND {{ fell_back }} THEN false
+    {% if route.reported is not none %}
+    WHEN NOT ({{ is_unanswered }}) THEN {{ route.reported }}
+    {% endif %}
+    ELSE variation = {{ route.variation | literal }}
+END
+{%- endmacro %}
+
+{% set fact_is_excluded = "list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])" %}
+
+-- A row is an entry: a unit at its first exposure in one or more scopes, with what happened in its metric windows.
+WITH closed AS NOT MATERIALIZED (
+    -- A row is a fact.
+    SELECT *, window_start >= {{ metrics.events_since(flag_key) }} AS has_events
+    FROM source.facts
+    WHERE flag_key = {{ flag }} {% if only %} AND unit_id = {{ only | literal }}{% endif %}
+),
+records AS NOT MATERIALIZED (
+    -- A row is an event.
+    FROM source.records
+    WHERE flag_key = {{ flag }} AND dated_at >= {{ metrics.events_since(flag_key) }}
+        {% if only %} AND unit_id = {{ only | literal }}{% endif %}
+),
+{% if uses_facts %}
+uncached AS MATERIALIZED (
+    -- A row is the hash of a unit that one fact does not describe in full. Its entries are computed from its events.
+    SELECT hash(unit_id) AS unit_hash FROM closed GROUP BY ALL HAVING count(*) > 1
+    UNION ALL
+    SELECT hash(unit_id)
+    FROM closed
+    WHERE NOT has_events
+        OR contract_version NOT IN ({{ same_eligibility | map("literal") | join(", ") or "''" }})
+        OR {{ metrics.is_stale(events) }}
+        {% if events.columns | selectattr("metric.per_call") | list %}
+        OR outcomes > 1
+        {% endif %}
+        OR (outcomes > 0 AND list_contains(flags, 'variation_mismatch'))
+        OR (exposures > 1 AND (failures > 0 OR len(list_filter(flags, lambda mark: mark <> 'wrong_state')) > 0))
+        OR (exposures > 1 AND {{ scopes_at("window_start") }} <> {{ scopes_at("last_exposure_at") }})
+        OR {{ overlaps(offline, "window_start", "window_end") }}
+    UNION ALL
+    SELECT hash(unit_id) FROM records WHERE window_start IS NULL OR cancelled
+    UNION ALL
+    SELECT hash(unit_id) {{ metrics.flagless_events(events) }}
+),
+{% endif %}
+exposures AS (
+    -- A row is an exposure, and whether the current flag file excludes it.
+    SELECT
+        unit_id, variation, event_time, copy, partition, attributes, model_route, prompt_version, retrieval_profile,
+        fallback_used, failed IS TRUE AS failed, cancelled IS TRUE AS cancelled,
+        coalesce(
+            len(segments) > 0 AND (
+                false
+                {% for segment in contract.exclusions %}
+                OR list_contains(segments, {{ segment | literal }})
+                {% endfor %}
+                {% if contract.eligible_segment %}
+                OR NOT list_contains(segments, {{ contract.eligible_segment | literal }})
+                {% endif %}
+            )
+            {% for name in other_units %}
+            OR assignment_unit = {{ name | literal }}
+            {% endfor %},
+            false
+        ) AS is_excluded
+    FROM records
+    WHERE kind = 'exposure' AND assignment_unit IS NOT NULL
+    {% if has_old_events %}
+    UNION ALL
+    -- Formats 1 and 2 kept attributes and exclusions in facts alone.
+    SELECT
+        unit_id, variation, event_time, copy, records.partition, map_entries(closed.attributes), records.model_route,
+        records.prompt_version, records.retrieval_profile, fallback_used, failed IS TRUE, false, {{ fact_is_excluded }}
+    FROM records
+    JOIN closed USING (unit_id, variation, window_start)
+    WHERE kind = 'exposure' AND records.assignment_unit IS NULL
+    {% endif %}
+    UNION ALL
+    -- A fact stands in for its deleted events.
+    SELECT
+        unit_id, variation, window_start, hash(window_start, variation, number), partition, map_entries(attributes),
+        model_route, prompt_version, retrieval_profile, number < fallbacks, number < failures, false, {{ fact_is_excluded }}
+    FROM (SELECT *, unnest(range(exposures)) AS number FROM closed WHERE NOT has_events)
+),
+judged AS (
+    -- A row is one of these outside an outage: whose it is, which scopes contain it, and which routes it ran.
+    SELECT
+        {% if events.unit %}
+        unit_id AS assigned_id,
+        -- The attribute may be missing until a later exposure, as when a customer logs in.
+        coalesce(
+            source.value_of(attributes, {{ events.unit | literal }}),
+            arg_min(source.value_of(attributes, {{ events.unit | literal }}), event_time) OVER (PARTITION BY exposures.unit_id)
+        ) AS owner,
+        {% else %}
+        unit_id AS owner,
+        {% endif %}
+        variation, event_time, copy, partition, fallback_used, failed, cancelled,
+        CASE WHEN is_excluded THEN 0::UTINYINT ELSE {{ scopes_at("event_time") }} END AS scopes,
+        NOT (fallback_used OR failed OR cancelled) AND {{ has_drifted }} AS has_drifted
+        {% for route in routes %}
+        , {{ ran(route, "failed OR cancelled", "fallback_used") }} AS ran_{{ loop.index0 }}
+        {% endfor %}
+        {% for name in attributes %}
+        , source.value_of(attributes, {{ name | literal }}) AS attribute_{{ loop.index0 }}
+        {% endfor %}
+    FROM exposures
+    {% if uses_facts %}
+    SEMI JOIN uncached ON hash(unit_id) = unit_hash
+    {% endif %}
+    WHERE NOT {{ overlaps(offline, "event_time", "event_time") }}
+),
+calls AS MATERIALIZED (
+    -- A row is a call, once however often it was sent. `opens` are the scopes in which it is the first of its unit.
+    SELECT
+        * EXCLUDE (owner, copy, scopes),
+        owner AS unit_id,
+        scopes & ~coalesce(bit_or(scopes) OVER earlier, 0::UTINYINT) AS opens
+    FROM judged
+    WHERE owner IS NOT NULL
+    WINDOW earlier AS (
+        PARTITION BY owner ORDER BY event_time, variation, copy ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+    )
+    QUALIFY copy IS DISTINCT FROM lag(copy) OVER earlier
+),
+openers AS (
+    FROM calls WHERE opens > 0
+),
+histories AS (
+    -- A row is an entry, with the calls in its longest window.
+    SELECT
+        unit_id, entered_at, entry_variation AS variation,
+        list(DISTINCT variation) FILTER (age < {{ longest_window }}) AS variations,
+        count(*) FILTER (is_within)::INTEGER AS calls,
+        count(*) FILTER (is_within AND (failed OR cancelled))::INTEGER AS unanswered,
+        (max(age) FILTER (is_within) // 1000000)::INTEGER AS active_seconds,
+        bool_or(is_within AND fallback_used) AS fallback,
+        bool_or(is_within AND failed) AS failed,
+        bool_or(is_within AND cancelled) AS cancelled,
+        bool_or(is_within AND has_drifted) AS route_drift,
+        bool_or(is_within AND variation <> entry_variation) AS crossover
+        {% for route in routes %}
+        {% set number = loop.index0 %}
+        {% for window in windows %}
+        , round(100 * avg(ran_{{ number }}::INTEGER) FILTER (age >= 0 AND age < {{ window }}))::UTINYINT AS ran_{{ number }}_{{ window }}
+        {% endfor %}
+        {% endfor %}
+        {% if events.unit %}
+        , count(DISTINCT assigned_id)::INTEGER AS members
+        {% endif %}
+    FROM (
+        SELECT
+            *, epoch_us(event_time) - epoch_us(entered_at) AS age, age >= 0 AND age < {{ longest_window }} AS is_within
+        FROM calls
+        JOIN (SELECT unit_id, event_time AS entered_at, variation AS entry_variation FROM openers) USING (unit_id)
+    )
+    GROUP BY unit_id, entered_at, entry_variation
+),
+entered AS MATERIALIZED (
+    SELECT
+        histories.*, opens AS scopes, partition {% if events.unit %}, assigned_id{% endif %}
+        {% for name in attributes %}
+        , attribute_{{ loop.index0 }}
+        {% endfor %}
+    FROM histories
+    JOIN openers ON (openers.unit_id, event_time, openers.variation) = (histories.unit_id, entered_at, histories.variation)
+),
+{{ metrics.measure(events, "entered", flag_key, overlaps(offline, "event_time", "event_time"), lists=true) }},
+entries AS (
+    SELECT
+        * EXCLUDE (has_outcome, has_mismatch),
+        has_outcome IS TRUE AS answered,
+        has_mismatch IS TRUE AS variation_mismatch
+    FROM entered
+    LEFT JOIN {{ events.name }} USING (unit_id, variation, entered_at)
+    {% if uses_facts %}
+    UNION ALL BY NAME
+    -- The fact of any other unit gives the same answer as its events.
+    SELECT
+        unit_id, window_start AS entered_at, variation, [variation] AS variations, partition,
+        {{ scopes_at("window_start") }} AS scopes,
+        exposures::INTEGER AS calls,
+        failures::INTEGER AS unanswered,
+        ((epoch_us(last_exposure_at) - epoch_us(window_start)) // 1000000)::INTEGER AS active_seconds,
+        fallbacks > 0 AS fallback,
+        failures > 0 AS failed,
+        false AS cancelled,
+        fallbacks + failures = 0 AND {{ has_drifted }} AS route_drift,
+        false AS crossover,
+        outcomes > 0 AS answered,
+        list_contains(flags, 'variation_mismatch') AS variation_mismatch
+        {% for route in routes %}
+        {% set number = loop.index0 %}
+        {% for window in windows %}
+        , 100::UTINYINT * ({{ ran(route, "failures > 0", "fallbacks > 0") }})::UTINYINT AS ran_{{ number }}_{{ window }}
+        {% endfor %}
+        {% endfor %}
+        {% for name in attributes %}
+        , attributes[{{ name | literal }}] AS attribute_{{ loop.index0 }}
+        {% endfor %}
+        {% for column in events.columns %}
+        {% set value = "metrics[" ~ column.metric.name | literal ~ "]" %}
+        {% if column.metric.per_call %}
+        , CASE WHEN {{ value }} IS NOT NULL THEN [{{ value }}] END AS {{ column.name }}
+        {% else %}
+        , {{ value }} AS {{ column.name }}
+        {% endif %}
+        {% endfor %}
+    FROM closed
+    ANTI JOIN uncached ON hash(unit_id) = unit_hash
+    WHERE scopes > 0 AND NOT {{ fact_is_excluded }}
+    {% endif %}
+)
+{% for source in sources[1:] %}
+, {{ metrics.measure(source, "entries", flag_key, overlaps(offline, "event_time", "event_time"), lists=true) }}
+{% endfor %}
+SELECT
+    entries.* EXCLUDE (variations {% if not with_ids %}, unit_id{% endif %}) REPLACE (
+        epoch_us(entered_at) AS entered_at
+        {% for column in events.columns if not column.metric.per_call %}
+        , {{ column.counted }} AS {{ column.name }}
+        {% endfor %}
+    )
+    {% for source in sources[1:] %}
+    {% for column in source.columns %}
+    , {{ column.name if column.metric.per_call else column.counted }} AS {{ column.name }}
+    {% endfor %}
+    {% endfor %}
+FROM entries
+{% for source in sources[1:] %}
+LEFT JOIN {{ source.name }} USING (unit_id, variation, entered_at)
+{% endfor %}

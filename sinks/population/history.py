@@ -1,0 +1,226 @@
+"""The history of one experiment: what its flag file says today, and what earlier versions and the traffic add to that.
+
+The worker records what happened, and the current flag file interprets it. Earlier versions only say when something else
+ran, and which split was declared at the time.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import pairwise
+from typing import Final, Literal, NamedTuple, Self
+
+import duckdb
+
+from contracts.errors import UnknownExperiment, UnknownFlag
+from contracts.flag_files import State
+from contracts.flags import Contract, load_contract, unit_kind
+from sinks.formats.arrays import Booleans
+from sinks.population.traffic import ALWAYS, Span, Traffic
+
+Phase = Literal["internal", "canary", "ab"]
+"""The states whose units are compared. `decision` and `cleanup` keep the result of `ab`."""
+
+_PHASES: Final[Mapping[State, Phase]] = {"internal": "internal", "canary": "canary", "ab": "ab"}
+
+
+class Version(NamedTuple):
+    """A version of a flag file."""
+
+    contract: Contract
+    epoch: int
+    used: Span | None
+    """From the first to the last exposure that was read under it; None without any."""
+
+
+class Allocation(NamedTuple):
+    """A declared split, and when it was in force."""
+
+    shares: Mapping[str, float]
+    used: Span | None
+
+
+@dataclass(frozen=True)
+class History:
+    """One experiment of a flag."""
+
+    versions: Sequence[Version]
+    """All versions of the flag file, of any experiment, oldest first."""
+    contract: Contract
+    """The newest version of this experiment."""
+    traffic: Traffic
+
+    @classmethod
+    def read(
+        cls,
+        connection: duckdb.DuckDBPyConnection,
+        flag_key: str,
+        experiment: str | None = None,
+        newer: Contract | None = None,
+    ) -> Self:
+        """Read the experiment with this key, or the newest one. `newer` is a flag file that no worker has read yet.
+
+        Raises UnknownFlag or UnknownExperiment.
+        """
+        stored = connection.execute(
+            "SELECT text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
+        ).fetchall()
+        if not stored:
+            raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
+
+        contracts = [(load_contract(text, f"{flag_key}.yaml"), epoch) for text, epoch in stored]
+        if newer is not None:
+            contracts.append((newer, contracts[-1][1]))
+
+        traffic = Traffic.read(connection, flag_key)
+        versions = [
+            Version(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in contracts
+        ]
+        return cls(versions, _newest(versions, experiment), traffic)
+
+    def as_of(self, version: str) -> Self:
+        """Return the history as a version of the flag file interprets it."""
+        contract = self._by_version.get(version, self.contract)
+        return replace(self, contract=contract)
+
+    @cached_property
+    def own_versions(self) -> list[Version]:
+        """The versions of this experiment, oldest first."""
+        return [each for each in self.versions if each.contract.experiment_key == self.contract.experiment_key]
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the experiment's latest exposure."""
+        return max(self.own_versions[::-1], key=lambda version: version.used.until if version.used else 0).epoch
+
+    @cached_property
+    def span(self) -> Span:
+        """The time between the flag's previous experiment and its next one."""
+        later = [each.contract for each in self.versions[self._position(self.contract) :]]
+        following = next((each for each in later if _is_other_experiment(each, self.contract)), None)
+        return Span(self._start_of(self.contract), self._start_of(following) if following else ALWAYS.until)
+
+    def since(self, candidate: str) -> int:
+        """Return when a candidate's comparison with control began: after something else had last run."""
+        traffic = self.traffic
+        is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
+        is_other_unit = traffic.version.paired(traffic.unit).where(self._is_replaced_unit)
+        is_outdated = (self._ran_replaced_route & is_compared) | is_other_unit
+        before = traffic.extent(is_outdated & self.span.contains(traffic.last))
+        return before.until if before else self.span.since
+
+    def route_since(self, variation: str) -> int:
+        """Return when a variation first ran its present route, if it ran another before; else 0."""
+        traffic = self.traffic
+        before = traffic.extent(self._ran_replaced_route & traffic.of(variation))
+        if before is None:
+            return ALWAYS.since
+        after = traffic.extent(traffic.of(variation) & (traffic.first >= before.until))
+        return after.since if after else ALWAYS.until
+
+    def phase_at(self, now: int) -> Phase:
+        """Return the phase whose units a readout compares at a time."""
+        states = [(_PHASES[state], since) for state, since in self.contract.states if state in _PHASES]
+        begun = [phase for phase, since in states if since <= now]
+        return begun[-1] if begun else "ab"
+
+    def during(self, states: Collection[State], since: int = 0) -> list[Span]:
+        """Return the spans of these states from a time on. A flag without states is always in `ab`."""
+        ladder = [*(self.contract.states or [("ab", ALWAYS.since)]), ("offline", ALWAYS.until)]
+        limits = Span(since, ALWAYS.until).within(self.span)
+        spans = (Span(start, end).within(limits) for (state, start), (_, end) in pairwise(ladder) if state in states)
+        return [span for span in spans if span.length]
+
+    @cached_property
+    def allocations(self) -> list[Allocation]:
+        """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
+        allocations: list[Allocation] = []
+        for version in self.own_versions if self.contract.allocation else ():
+            shares, used = version.contract.allocation, version.used
+            if allocations and allocations[-1].shares == shares:
+                used = _hull(allocations.pop().used, used)
+            if shares:
+                allocations.append(Allocation(shares, used))
+        return allocations
+
+    def candidates(self) -> Iterator[str]:
+        """Yield the variations to compare with control: those that were given traffic, by the file or in fact."""
+        rollback = self.contract.flag.rollback
+        is_live = self.span.contains(self.traffic.last)
+        for name in self.contract.variations:
+            has_calls = (self.traffic.of(name) & is_live).any()
+            if self.allocations:
+                was_allotted = any(allocation.shares.get(name) for allocation in self.allocations)
+                takes_part = name in self.contract.allocation or (was_allotted and has_calls)
+            else:
+                is_for_rollbacks = rollback is not None and name == rollback.default_variation
+                takes_part = has_calls and not is_for_rollbacks
+            if takes_part and name != self.contract.control:
+                yield name
+
+    def _position(self, contract: Contract) -> int:
+        return max(number for number, version in enumerate(self.versions) if version.contract == contract)
+
+    def _start_of(self, contract: Contract) -> int:
+        """Return when an experiment took over from the one before it; 0 for a flag's first."""
+        earlier = [each.contract for each in self.versions[: self._position(contract)]]
+        others = [each for each in earlier if _is_other_experiment(each, contract)]
+        used = self.traffic.extent(_read_under(self.traffic, others))
+        if used is None:
+            return ALWAYS.since
+        # If the file was edited late, its own states say when the experiment began.
+        inherited = {since for other in others for _, since in other.states}
+        declared = [since for _, since in contract.states if since > used.since and since not in inherited]
+        return min([used.until, *declared])
+
+    @cached_property
+    def _ran_replaced_route(self) -> Booleans:
+        traffic = self.traffic
+        is_replaced = traffic.version.paired(traffic.variation, traffic.route).where(self._is_replaced_route)
+        return is_replaced & ~traffic.is_incident
+
+    def _is_replaced_route(self, version: str, variation: str, ran: tuple[str, str, str]) -> bool:
+        """Return whether a call ran as planned then, but not as planned now. Correcting a name replaces nothing."""
+        then = self._by_version[version].variations.get(variation)
+        now = self.contract.variations.get(variation)
+        return then is not None and now is not None and then != now and not then.drift(*ran) and bool(now.drift(*ran))
+
+    def _is_replaced_unit(self, version: str, named: str | None) -> bool:
+        then = self._by_version[version].unit
+        now = self.contract.unit
+        return None not in {then, now} and then != now and (named is None or unit_kind(named) == then)
+
+    @cached_property
+    def _by_version(self) -> dict[str, Contract]:
+        return {version.contract.version: version.contract for version in self.versions}
+
+
+def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
+    """Return the keys of all flags that the lake has a contract of."""
+    return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
+
+
+def _newest(versions: Sequence[Version], experiment: str | None) -> Contract:
+    by_key = {each.contract.experiment_key: each.contract for each in versions if each.contract.experiment_key}
+    if experiment is None:
+        contracts = [each.contract for each in versions]
+        return next((each for each in reversed(contracts) if each.experiment_key), contracts[-1])
+    if experiment not in by_key:
+        flag_key = versions[-1].contract.flag_key
+        raise UnknownExperiment(f"{flag_key} has no experiment {experiment}; it has: {', '.join(by_key) or 'none'}")
+    return by_key[experiment]
+
+
+def _is_other_experiment(one: Contract, other: Contract) -> bool:
+    return one.experiment_key not in {None, other.experiment_key}
+
+
+def _read_under(traffic: Traffic, contracts: Collection[Contract]) -> Booleans:
+    versions = {contract.version for contract in contracts}
+    return traffic.version.where(versions.__contains__)
+
+
+def _hull(one: Span | None, other: Span | None) -> Span | None:
+    if one is None or other is None:
+        return one or other
+    return Span(min(one.since, other.since), max(one.until, other.until))

@@ -1,0 +1,105 @@
+"""How far the rows that metrics read are complete, and from when on they are still there."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Final, Self
+
+import duckdb
+import numpy as np
+
+from contracts.flags import Metric
+from sinks.formats.arrays import Integers
+from sinks.population.history import History
+from sinks.population.traffic import ALWAYS
+from sinks.query.metrics import EventName, is_same_question, names_alone
+from sinks.warehouse.views import read_tables, relation
+
+_PARTITIONS: Final = """
+    WITH closed AS (
+        SELECT partition, max(window_end) AS until, max(last_exposure_at) AS last_call
+        FROM source.facts
+        WHERE flag_key = $flag_key
+        GROUP BY partition
+    )
+    SELECT partition, coalesce(epoch_us(watermark), 0), coalesce(epoch_us(until), 0), coalesce(epoch_us(last_call), 0)
+    FROM manifests
+    FULL JOIN closed USING (partition)
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Horizon:
+    """The limits of what is known of a flag's metrics. Times are in µs."""
+
+    by_partition: Integers
+    """The time up to which all events are in the lake."""
+    by_table: Mapping[str, int]
+    """The time of the newest row of each metric's table, which may be from last night."""
+    unread: Mapping[str, str]
+    """Why the tables of some metrics cannot be read."""
+    events_since: int
+    facts_since: int
+    """Older events and facts were deleted because of their age."""
+    by_unit: Collection[EventName]
+    """The events that have come without a flag."""
+
+    @classmethod
+    def read(cls, connection: duckdb.DuckDBPyConnection, history: History) -> Self:
+        """Read the limits, and the tables of the experiment's metrics."""
+        flag_key = history.contract.flag_key
+        metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.table]
+        unread = read_tables(connection, metrics)
+        by_table = {metric.name: _newest_row(connection, metric) for metric in metrics}
+
+        [(events_since, facts_since)] = connection.execute(
+            "SELECT epoch_us(max(events_since)), epoch_us(max(facts_since)) FROM retention WHERE flag_key = ?",
+            [flag_key],
+        ).fetchall()
+        by_unit = {*connection.sql(names_alone("unit_events")).fetchall()}
+        return cls(_complete_until(connection, history), by_table, unread, events_since or 0, facts_since or 0, by_unit)
+
+    def known_until(self, metric: Metric, partitions: Integers) -> Integers | int:
+        """Return up to when a metric's rows are complete for units in these partitions."""
+        if metric.table or self.by_partition.min() == self.by_partition.max():
+            return self.complete_until(metric)
+        return self.by_partition[partitions]
+
+    def complete_until(self, metric: Metric) -> int:
+        """Return the same for all units."""
+        return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
+
+    def known_since(self, metric: Metric, history: History) -> int:
+        """Return from when on units can have a metric: their events are still there, or their facts hold it."""
+        if metric.table:
+            return 0
+        if metric.per_call or metric.unit or (metric.reads, metric.event) in self.by_unit:
+            return self.events_since
+
+        without = [
+            version.used.until
+            for version in history.versions
+            if version.used and not any(is_same_question(metric, each) for each in version.contract.fact_metrics)
+        ]
+        return min(self.events_since, max(without, default=0))
+
+
+def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> Integers:
+    rows = connection.execute(_PARTITIONS, {"flag_key": history.contract.flag_key}).fetchall()
+    partitions, watermarks, closed_until, last_calls = np.array(rows or [(0, 0, 0, 0)], np.int64).T
+    until = np.full(partitions.max() + 1, watermarks.min())
+    until[partitions] = watermarks
+
+    # A worker with --close-windows closes windows ahead of the watermark. That holds until further calls come.
+    if last_calls.max() >= history.traffic.last.max(initial=0):
+        until = np.maximum(until, closed_until.max())
+
+    # An outage that has not ended leaves all later rows out.
+    outages = history.during(["offline"])
+    if outages and outages[-1].until == ALWAYS.until:
+        return np.minimum(until, outages[-1].since)
+    return until
+
+
+def _newest_row(connection: duckdb.DuckDBPyConnection, metric: Metric) -> int:
+    query = f"SELECT epoch_us(max(event_time)) FROM {relation(metric)} WHERE event_time <= now()"  # noqa: S608 - our own name
+    return connection.sql(query).fetchall()[0][0] or 0

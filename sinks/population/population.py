@@ -1,0 +1,108 @@
+"""The cohorts of an experiment: for each candidate, the units of the current phase, and those of the last days."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Final
+
+import duckdb
+
+from contracts.durations import DAY
+from sinks.population.cohort import Both, Cohort
+from sinks.population.entries import Entries, EntryQuery, Group
+from sinks.population.history import History, Phase
+from sinks.population.horizon import Horizon
+from sinks.population.traffic import Span
+
+PHASE: Final = "phase"
+"""The scope of the units that decide who wins."""
+
+RELEASE: Final = "release"
+"""The scope of all units, in any state."""
+
+RECENT: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
+"""The scopes of recent traffic, with their days. Units that return enter these again."""
+
+
+@dataclass(frozen=True)
+class Population:
+    """Reads the entries of an experiment as they are needed, each once."""
+
+    connection: duckdb.DuckDBPyConnection
+    history: History
+    phase: Phase
+    control: str
+    attributes: Sequence[str] = ()
+    """Those to read at entry."""
+    with_ids: bool = False
+    only: str | None = None
+    """The ID of an assigned unit, to read no others."""
+    _entries: dict[tuple[int, str | None], Entries] = field(default_factory=dict)
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether values count before their windows have ended: before the test, only harm is in question."""
+        return self.phase != "ab"
+
+    @cached_property
+    def horizon(self) -> Horizon:
+        return Horizon.read(self.connection, self.history)
+
+    @cached_property
+    def candidates(self) -> Mapping[str, int]:
+        """The variations that are compared with control, and when each comparison began."""
+        return {name: self.history.since(name) for name in self.history.candidates()}
+
+    def cohort(self, candidate: str, scope: str = PHASE, unit: str | None = None) -> Cohort:
+        """Return a candidate beside control. `unit` is the attribute that names another unit than the assigned one."""
+        names = Both(self.control, candidate)
+        entries = self.entries(self.candidates[candidate], unit)
+        return Cohort(self.history, self.horizon, names, Both(*(entries.group(name, scope) for name in names)))
+
+    def groups(self, unit: str | None = None) -> dict[str, Group]:
+        """Return the units of each variation in the compared phase; control is first."""
+        since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
+        return {name: self.entries(time, unit).group(name, PHASE) for name, time in since.items()}
+
+    def entries(self, since: int, unit: str | None = None) -> Entries:
+        """Return the entries of the comparisons that began at a time."""
+        if (since, unit) not in self._entries:
+            query = EntryQuery(
+                scopes=self._scopes(since),
+                variations=[self.control, *self.candidates],
+                unit=unit,
+                attributes=self.attributes,
+                by_unit=self.horizon.by_unit,
+                with_ids=self.with_ids,
+                only=None if unit else self.only,
+            )
+            self._entries[since, unit] = Entries.read(self.connection, self.history, query)
+        return self._entries[since, unit]
+
+    def why_not_at(self, time: int) -> str:
+        """Say why an exposure at a time makes no entry, given that it makes none."""
+        history = self.history
+        state = history.contract.state_at(time) if history.contract.states else "ab"
+        if not history.span.since <= time < history.span.until:
+            return "in another experiment"
+        if state is None:
+            return "before the first state"
+        if state != self.phase:
+            return f"in the state {state}, while the readout compares the state {self.phase}"
+        if time < min(self.candidates.values(), default=0):
+            return "before the route or the assignment unit changed"
+        return "in an excluded segment, for another assignment unit, or to a variation outside the test"
+
+    def _scopes(self, since: int) -> dict[str, list[Span]]:
+        history = self.history
+        scopes = {
+            PHASE: history.during([self.phase], since),
+            RELEASE: history.during(["internal", "canary", "ab", "decision", "cleanup"]),
+        }
+
+        # Employees are not a random sample, so their traffic is never recent traffic.
+        used = history.traffic.extent(history.span.contains(history.traffic.first))
+        for name, days in RECENT.items():
+            start = used.until - days * DAY if used else 0
+            scopes[name] = history.during(["canary", "ab", "decision", "cleanup"], max(since, start))
+        return scopes

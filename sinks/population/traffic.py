@@ -1,0 +1,93 @@
+"""The calls of a flag, counted by time slot, variation and route."""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Self
+
+import duckdb
+import numpy as np
+
+from contracts.durations import MINUTE
+from contracts.flags import DIMENSIONS
+from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.query.templates import render
+
+_SLOT: Final = 5 * MINUTE
+
+
+class Span(NamedTuple):
+    """A time span in µs. It includes `since` and excludes `until`."""
+
+    since: int
+    until: int
+
+    def contains(self, times: Integers) -> Booleans:
+        return (times >= self.since) & (times < self.until)
+
+    def within(self, other: "Span") -> "Span":
+        """Return the part of this span that is in the other one; it may be empty."""
+        return Span(max(self.since, other.since), min(self.until, other.until))
+
+    @property
+    def length(self) -> int:
+        return max(self.until - self.since, 0)
+
+
+ALWAYS: Final = Span(0, 2**62)
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """Columns with one row per time slot and kind of call, in order of time."""
+
+    slot: Integers
+    calls: Integers
+    first: Integers
+    last: Integers
+    """The times of the row's first and last call, in µs."""
+    version: Coded
+    variation: Coded
+    unit: Coded
+    """The assignment unit that the calls name; None in formats 1 and 2."""
+    route: Coded
+    """The model, prompt version and retrieval profile that ran."""
+    is_incident: Booleans
+    """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
+
+    @classmethod
+    def read(cls, connection: duckdb.DuckDBPyConnection, flag_key: str) -> Self:
+        rows = connection.sql(render("population/traffic.sql", flag_key=flag_key, slot=_SLOT)).to_arrow_table()
+        model, *others = (Coded.of(rows[dimension]) for dimension in DIMENSIONS)
+        return cls(
+            slot=rows["slot"].to_numpy(),
+            calls=rows["calls"].to_numpy(),
+            first=rows["first"].to_numpy(),
+            last=rows["last"].to_numpy(),
+            version=Coded.of(rows["contract_version"]),
+            variation=Coded.of(rows["variation"]),
+            unit=Coded.of(rows["assignment_unit"]),
+            route=model.paired(*others),
+            is_incident=rows["is_incident"].to_numpy(),
+        )
+
+    def of(self, variation: str) -> Booleans:
+        """Return which rows are of a variation."""
+        return self.variation.where(lambda name: name == variation)
+
+    def extent(self, rows: Booleans) -> Span | None:
+        """Return the span from the first to the last call of these rows; None without any."""
+        if not rows.any():
+            return None
+        return Span(int(self.first[rows].min()), int(self.last[rows].max()) + 1)
+
+    def by_slot(self, rows: Booleans) -> Integers:
+        """Return the calls of these rows in each slot that has any traffic."""
+        return np.add.reduceat(self.calls * rows, self._slot_starts) if len(rows) else self.calls
+
+    @property
+    def slot_times(self) -> Integers:
+        """The start of each slot that has any traffic."""
+        return self.slot[self._slot_starts] * _SLOT
+
+    @property
+    def _slot_starts(self) -> Integers:
+        return np.flatnonzero(np.diff(self.slot, prepend=-1))

@@ -1,0 +1,127 @@
+"""Describes metrics for the SQL templates: which rows each one reads, and which facts already hold its value."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import assert_never
+
+from contracts.aggregates import Aggregate
+from contracts.flags import Contract, Metric
+from sinks.warehouse.views import relation
+
+EventName = tuple[str, str]
+"""The kind of an event, and its `event` or `guardrail`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A metric as a column of a query."""
+
+    name: str
+    """Within the query. A number, because DuckDB ignores case and metric names do not."""
+    title: str
+    """In the result."""
+    metric: Metric
+    carriers: Sequence[str] | None
+    """The contract versions whose facts hold the metric as it is defined here; None for all."""
+    is_by_unit: bool
+    """Whether some of its events name no flag. No fact has those."""
+
+    @property
+    def aggregate(self) -> str:
+        """The SQL aggregate of a unit's readings. A reading of a `count` is 1, or the count that a fact holds."""
+        return aggregated("sum" if self.metric.aggregate == "count" else self.metric.aggregate, self.name)
+
+    @property
+    def counted(self) -> str:
+        """The SQL for a unit's aggregate as the metric counts it."""
+        return as_counted(self.metric, self.name)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """Metrics that read the same rows."""
+
+    name: str
+    unit: str | None
+    """The attribute that names whose rows are read; None for the assigned unit."""
+    table: str | None
+    """The relation of a warehouse table; None for the lake's events."""
+    columns: Sequence[Column]
+
+    @property
+    def longest_window(self) -> int:
+        return max((column.metric.window_us for column in self.columns), default=0)
+
+
+def sources_of(
+    metrics: Mapping[str, Metric], versions: Sequence[Contract], by_unit: Collection[EventName] | None
+) -> list[Source]:
+    """Group metrics, given by title. The first source has the events of the assigned unit, even without any metric.
+
+    `by_unit` are the events that may name no flag; None if any may.
+    """
+    groups: dict[tuple[str | None, str | None], list[Column]] = {(None, None): []}
+    for number, (title, metric) in enumerate(metrics.items()):
+        is_by_unit = by_unit is None or metric.unit is not None or (metric.reads, metric.event) in by_unit
+        column = Column(f"m{number}", title, metric, _carriers(metric, versions), is_by_unit)
+        table = relation(metric) if metric.table else None
+        groups.setdefault((metric.unit, table), []).append(column)
+
+    return [
+        Source(f"source_{number}", unit, table, columns)
+        for number, ((unit, table), columns) in enumerate(groups.items())
+    ]
+
+
+def aggregated(aggregate: Aggregate, value: str) -> str:
+    """Return the aggregate of a column, without rows that have no value; at one time, the greatest is last."""
+    match aggregate:
+        case "last" | "first":
+            sql = f"{'arg_max' if aggregate == 'last' else 'arg_min'}({value}, row(event_time, {value}))"
+        case "any" | "happened":
+            sql = f"max(({value} > 0)::DOUBLE)"
+        case "all":
+            sql = f"min(({value} > 0)::DOUBLE)"
+        case "sum" | "max" | "min":
+            sql = f"{aggregate}({value})"
+        case "count":
+            sql = f"sum(({value} IS NOT NULL)::DOUBLE)"
+        case "mean":
+            sql = f"avg({value})"
+        case _:
+            assert_never(aggregate)
+    return sql
+
+
+def as_counted(metric: Metric, value: str) -> str:
+    """Return a unit's aggregate as its metric counts it: for a proportion, what is below 0 is no, and above 1 yes."""
+    if metric.kind != "proportion":
+        return value
+    # DuckDB's `greatest` would turn NULL into 0.
+    return f"CASE WHEN {value} < 0 THEN 0 WHEN {value} > 1 THEN 1 ELSE {value} END"
+
+
+def names_alone(unit_events: str) -> str:
+    """Return a query for the `EventName` of events without a flag, given the relation that has them."""
+    return f"""
+        SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM {unit_events}
+        UNION
+        FROM source.deleted_names
+    """  # noqa: S608 - our own names
+
+
+def is_same_question(one: Metric, other: Metric) -> bool:
+    """Return whether two metrics have the same value for the same events."""
+    return all(
+        getattr(one, name) == getattr(other, name)
+        for name in ("name", "event", "field", "aggregate", "window_us", "reads", "unit", "table")
+    )
+
+
+def _carriers(metric: Metric, versions: Sequence[Contract]) -> list[str] | None:
+    carriers = [
+        contract.version
+        for contract in versions
+        if any(is_same_question(metric, carried) for carried in contract.fact_metrics)
+    ]
+    return None if len(carriers) == len(versions) else carriers

@@ -1,0 +1,152 @@
+{% import "query/metrics.sql" as metrics %}
+{% from "query/open_units.sql" import open_units %}
+{% set events = sources[0] %}
+-- A row is a unit of the A/B test in an epoch, in the variation that it met first. Nothing that happens after the
+-- assignment removes a unit from it or moves it to another variation.
+WITH closed AS NOT MATERIALIZED (
+    -- A row is a fact.
+    SELECT *, window_start >= {{ metrics.events_since(flag_key) }} AS has_events FROM facts WHERE flag_key = {{ flag_key | literal }}
+),
+late AS MATERIALIZED (
+    -- A row is an event that missed its fact.
+    FROM source.unjoined_records
+    WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ metrics.events_since(flag_key) }}
+),
+late_exposures AS (
+    -- A row is an exposure that would have opened a window, had it come in time.
+    FROM late
+    WHERE kind = 'exposure' AND NOT EXISTS (
+        FROM closed
+        WHERE (closed.unit_id, closed.variation) = (late.unit_id, late.variation)
+            AND late.event_time >= window_start AND late.event_time < window_end
+    )
+),
+unclosed AS MATERIALIZED (
+    -- A row is a window without a fact: it is still open, or its exposure was late.
+    FROM ({{ open_units("source.open_events") }}) WHERE flag_key = {{ flag_key | literal }}
+    UNION ALL
+    FROM ({{ open_units("late_exposures") }})
+),
+revised AS (
+    -- A row is a unit with events that its facts lack.
+    SELECT unit_id FROM late
+    UNION
+    SELECT unit_id {{ metrics.flagless_events(events) }}
+),
+uncached AS (
+    -- A row is a window whose metrics are computed from events. All others have them in their fact.
+    SELECT unit_id, variation, window_start AS entered_at, [variation] AS variations FROM unclosed
+    UNION
+    SELECT unit_id, variation, window_start, [variation]
+    FROM closed
+    WHERE has_events AND ({{ metrics.is_stale(events) }} OR unit_id IN (FROM revised))
+),
+{{ metrics.measure(events, "uncached", flag_key) }},
+windows AS (
+    -- A row is a metric window.
+    SELECT
+        epoch, unit_id, variation, window_start AS entered_at, window_end AS known_until, state, flags, fallbacks, failures,
+        attributes, partition, checkpoint, has_events, contract_version, outcomes > 0 AS answered
+        {% for column in events.columns %}
+        , {{ metrics.fact_value(column) }} AS cached_{{ column.name }}
+        {% endfor %}
+    FROM closed
+    UNION ALL BY NAME
+    SELECT
+        epoch, unit_id, variation, window_start AS entered_at, watermark AS known_until, state, flags, fallbacks, failures,
+        coalesce(map_from_entries(attributes), MAP {}) AS attributes, partition, true AS has_events, contract_version
+    FROM unclosed
+    LEFT JOIN source.contracts USING (contract_version)
+),
+first_windows AS (
+    -- A row is the first window of a unit in an epoch; later ones are not independent of it. Left out are units that should
+    -- not have been assigned at all, which affects all variations alike. A flag without states is always in its test.
+    FROM windows
+    WHERE (state = 'ab' OR state IS NULL)
+        AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch', 'wrong_state'])
+    QUALIFY row_number() OVER (PARTITION BY epoch, unit_id ORDER BY entered_at, variation, checkpoint) = 1
+)
+{% for source in sources[1:] %}
+,
+{{ source.name }}_entries AS (
+    -- A row is a unit whose rows this source reads, with its first window.
+    {% if source.unit %}
+    WITH named AS (
+        -- The attribute may be missing until a later exposure, as when a customer logs in.
+        SELECT unit_id, arg_min(source.value_of(attributes, {{ source.unit | literal }}), event_time) AS other_id
+        FROM source.records
+        WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure'
+        GROUP BY unit_id
+    ),
+    identified AS (
+        SELECT epoch, unit_id AS assigned_id, coalesce(attributes[{{ source.unit | literal }}], other_id) AS other_id, variation, entered_at
+        FROM first_windows
+        LEFT JOIN named USING (unit_id)
+    )
+    SELECT epoch, assigned_id, other_id AS unit_id, variation, entered_at, [variation] AS variations
+    FROM identified
+    WHERE other_id IS NOT NULL
+    QUALIFY row_number() OVER (PARTITION BY epoch, other_id ORDER BY entered_at, assigned_id) = 1
+    {% else %}
+    SELECT epoch, unit_id AS assigned_id, unit_id, variation, entered_at, [variation] AS variations FROM first_windows
+    {% endif %}
+),
+{{ metrics.measure(source, source.name ~ "_entries", flag_key) }},
+{{ source.name }}_values AS (
+    SELECT epoch, assigned_id AS unit_id, true AS is_in_{{ source.name }} {% for column in source.columns %}, {{ column.name }}{% endfor %}
+
+    FROM {{ source.name }}_entries
+    LEFT JOIN {{ source.name }} USING (unit_id, variation, entered_at)
+)
+{% endfor %}
+,
+measured AS (
+    -- A row is a first window with the aggregate of each metric.
+    SELECT
+        * {% if events.columns %}REPLACE (
+            {% for column in events.columns %}
+            CASE WHEN has_outcome IS NULL THEN cached_{{ column.name }} ELSE {{ column.name }} END AS {{ column.name }}{{ "," if not loop.last }}
+            {% endfor %}
+        ){% endif %}
+
+    FROM first_windows
+    LEFT JOIN {{ events.name }} USING (unit_id, variation, entered_at)
+    {% for source in sources[1:] %}
+    LEFT JOIN {{ source.name }}_values USING (epoch, unit_id)
+    {% endfor %}
+)
+SELECT
+    epoch,
+    unit_id,
+    variation,
+    entered_at AS window_start,
+    coalesce(answered OR has_outcome, false) AS answered,
+    {% for column, source in columns %}
+    {% if column.title in provisional %}
+    {{ column.counted }} AS {{ column.title | quoted }},
+    {% else %}
+    -- A unit has a value once the metric's own window has ended: early answers are not like late ones.
+    CASE
+        WHEN entered_at + INTERVAL {{ column.metric.window_us }} MICROSECOND
+        {% if source.table %}
+            <= (SELECT max(event_time) FROM {{ source.table }} WHERE event_time <= now())  -- it may be from last night
+        {% else %}
+            <= known_until AND (has_events {% if not column.is_by_unit %} OR {{ metrics.is_carried(column) }}{% endif %})
+        {% endif %}
+        {% if source.unit %}
+            AND is_in_{{ source.name }}
+        {% endif %}
+        THEN coalesce({{ column.counted }}, {{ "NULL" if column.metric.missing is none else column.metric.missing }})
+    END AS {{ column.title | quoted }},
+    {% endif %}
+    {% endfor %}
+    fallbacks > 0 AS fallback,
+    failures > 0 AS failed,
+    list_contains(flags, 'route_drift') AS route_drift,
+    list_contains(flags, 'crossover') AS crossover,
+    list_contains(flags, 'variation_mismatch') AS variation_mismatch,
+    attributes,
+    partition,
+    checkpoint,
+    known_until
+FROM measured

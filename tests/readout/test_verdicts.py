@@ -1,0 +1,170 @@
+"""The verdict on one metric."""
+
+import numpy as np
+import pytest
+
+from contracts.comparison import Arm
+from contracts.flags import Metric, Role
+from contracts.margins import Margin
+from readout.observed import NOTHING, Sample
+from readout.observing.samples import sample_of
+from readout.result import Verdict
+from readout.statistics import Level
+from readout.verdicts import Comparison, Standard, compare
+from sinks.population.cohort import Both, Values
+
+POINT = Margin(0.01, is_relative=False)
+
+
+def share(value: float, count: int = 10_000, units: int | None = None) -> Sample:
+    arm = Arm(count, value, value * (1 - value) * count / (count - 1))
+    return Sample(arm, units or count, count, count / (units or count))
+
+
+def p95(values) -> Sample:
+    everyone = np.ones(len(values), bool)
+    return sample_of(Values(everyone, everyone, np.array(values)), np.ones(len(values)), 0.95)
+
+
+def metric(name: str = "solved", role: Role = "other", **more: object) -> Metric:
+    usual = {"event": "done", "field": name, "kind": "proportion", "aggregate": "last", "window_us": 0}
+    return Metric(**{"name": name, "role": role, "goal": "increase", **usual, **more})
+
+
+def judged(control: Sample, treatment: Sample, *, may_win=True, contrast=1.0, **of_metric: object) -> Comparison:
+    """Compare proportions of which more is better, unless `of_metric` says something else."""
+    standard = Standard(Level(0.01, 5_000), contrast=contrast, may_win=may_win)
+    return compare(Both(control, treatment), metric(**of_metric), standard)
+
+
+@pytest.mark.parametrize(
+    ("value", "goal", "may_win", "verdict"),
+    [
+        (0.60, "increase", True, "better"),
+        (0.60, "decrease", True, "worse"),
+        (0.40, "increase", True, "worse"),
+        (0.40, "decrease", True, "better"),
+        (0.49, "increase", True, "as_good"),
+        (0.60, "increase", False, "too_few"),
+        (0.49, "increase", False, "too_few"),
+        (0.40, "increase", False, "worse"),
+    ],
+)
+def test_harm_needs_no_minimum_of_units_but_a_winner_does(
+    value: float, goal: str, *, may_win: bool, verdict: Verdict
+) -> None:
+    assert judged(share(0.5), share(value), goal=goal, may_win=may_win).verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("change", "margin", "verdict"),
+    [
+        (-0.04, None, "worse"),
+        (-0.04, Margin(0.1, is_relative=True), "open"),
+        (-0.02, Margin(0.1, is_relative=True), "as_good"),
+        (-0.10, Margin(0.1, is_relative=True), "worse"),
+        (0.0, POINT, "open"),
+        (-0.04, POINT, "worse"),
+    ],
+)
+def test_a_named_margin_decides_what_is_harm(change: float, margin: Margin | None, verdict: Verdict) -> None:
+    assert judged(share(0.5), share(0.5 + change), margin=margin).verdict == verdict
+
+
+@pytest.mark.parametrize("goal", ["increase", "decrease"])
+def test_the_loss_is_how_bad_it_could_still_be(goal: str) -> None:
+    found = judged(share(0.5), share(0.5), goal=goal, margin=POINT)
+    assert found.effect is not None
+    assert found.loss == pytest.approx(found.effect.absolute.high)
+
+
+@pytest.mark.parametrize(
+    ("control", "treatment", "verdict"),
+    [
+        pytest.param(share(0.0, 1_200), share(1.0, 1_200), "better", id="all against none"),
+        pytest.param(share(1.0, 1_200), share(0.0, 1_200), "worse", id="none against all"),
+        pytest.param(NOTHING, share(0.5), "too_few", id="no unit"),
+        pytest.param(share(0.5), Sample(Arm(1, 1.0, 0.0), 1, 1, 1.0), "too_few", id="a single unit"),
+        pytest.param(NOTHING, NOTHING, "too_few", id="no unit anywhere"),
+    ],
+)
+def test_extremes_have_an_answer(control: Sample, treatment: Sample, verdict: Verdict) -> None:
+    assert judged(control, treatment).verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("control", "treatment", "verdict"),
+    [(5.0, 5.0, "as_good"), (5.0, 6.0, "better"), (5.0, 4.0, "worse"), (0.0, 0.0, "open")],
+)
+def test_constant_values_are_compared_unless_all_are_zero(control: float, treatment: float, verdict: Verdict) -> None:
+    samples = [Sample(Arm(1_000, value, 0.0), 1_000, 1_000, 1.0) for value in (control, treatment)]
+    assert judged(*samples, kind="mean").verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("lost", "change", "margin", "verdict"),
+    [
+        pytest.param(0.2, 0.1, None, "unfit", id="bad outcomes are refused"),
+        pytest.param(0.001, 0.0, None, "as_good", id="a tenth of a point does not matter"),
+        pytest.param(0.001, 0.0, Margin(0.0015, is_relative=False), "unfit", id="unless it could hide the margin"),
+        pytest.param(0.02, 0.1, None, "unfit", id="more than a point"),
+        pytest.param(0.02, -0.1, None, "worse", id="harm that missing units cannot explain"),
+        pytest.param(0.004, 0.003, None, "as_good", id="missing units could explain the gain"),
+    ],
+)
+def test_a_variation_that_loses_units_must_win_without_them(
+    lost: float, change: float, margin: Margin | None, verdict: Verdict
+) -> None:
+    control, treatment = share(0.6, 1_000_000), share(0.6 + change, round(1_000_000 * (1 - lost)), 1_000_000)
+    assert judged(control, treatment, margin=margin).verdict == verdict
+
+
+def test_a_renamed_field_is_named_by_its_missing_values() -> None:
+    control, treatment = share(0.5, 950, 1_000), Sample(None, 1_000, 0, 0.0)
+    assert (judged(control, treatment).verdict, control.known, treatment.known) == ("unfit", 0.95, 0.0)
+
+
+@pytest.mark.parametrize(("read", "verdict"), [(40, "unfit"), (3, "as_good")])
+def test_no_event_at_all_is_no_value_where_others_have_many(read: int, verdict: Verdict) -> None:
+    """Units without an event count as no, so their share cannot tell."""
+    control, silent = share(read / 10_000), share(0.0)
+    samples = Sample(control.arm, 10_000, read, 1.0), Sample(silent.arm, 10_000, 0, 1.0)
+    assert judged(*samples, goal="decrease", missing=0.0, margin=POINT).verdict == verdict
+
+
+def test_a_guardrail_that_only_the_candidate_triggers_is_worse() -> None:
+    silent, fired = Sample(share(0.0).arm, 10_000, 0, 1.0), Sample(share(0.02).arm, 10_000, 200, 1.0)
+    assert judged(silent, fired, goal="decrease", missing=0.0, reads="guardrail").verdict == "worse"
+
+
+def test_a_primary_metric_without_a_margin_is_never_as_good() -> None:
+    assert judged(share(0.6), share(0.59), role="primary").verdict == "open"
+    assert judged(share(0.6), share(0.59), role="primary", margin=Margin(0.1, is_relative=True)).verdict == "as_good"
+
+
+@pytest.mark.parametrize(
+    ("change", "contrast", "verdict"),
+    [(-0.02, 1, "as_good"), (-0.02, 0.6, "open"), (0, 0.6, "as_good"), (0.02, 0.4, "open"), (0.05, 0.4, "better")],
+)
+def test_dilution_shrinks_the_margin_but_leaves_a_gain(change: float, contrast: float, verdict: Verdict) -> None:
+    margin = Margin(0.06, is_relative=False)
+    assert judged(share(0.5), share(0.5 + change), margin=margin, contrast=contrast).verdict == verdict
+
+
+@pytest.mark.parametrize(("contrast", "verdict"), [(0.96, "as_good"), (0.9, "open")])
+def test_a_quantile_needs_nearly_full_contrast(contrast: float, verdict: Verdict) -> None:
+    latency = p95(np.linspace(1, 2, 5_000))
+    assert judged(latency, latency, kind="quantile", quantile=0.95, contrast=contrast).verdict == verdict
+
+
+def test_a_quantile_is_worse_if_every_call_is_slower_however_long_its_tail() -> None:
+    fast = p95([0.2 + i / 1000 for i in range(150)])
+    slow = p95([1 + i / 200 if i % 10 else 10 * 1.014**i for i in range(150)])
+    found = judged(fast, slow, kind="quantile", quantile=0.95, goal="decrease")
+    assert found.verdict == "worse"
+    assert 0 < found.effect.absolute.low < 2
+
+
+def test_no_interval_exceeds_what_is_possible() -> None:
+    found = judged(share(0.9, 10), share(0.1, 10)).effect.absolute
+    assert (found.low, found.high) == pytest.approx((-0.9, 0.1))
