@@ -68,7 +68,7 @@ def framed(*columns: str) -> Table:
 def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     several = len(readout.proposals) > 1
     if found := [*words.unknowns(readout)]:
-        table = framed("Not known yet", readout.control, "could still be", "allowed")
+        table = framed(words.unknowns_title(readout), readout.control, "could still be", "allowed")
         table.add_column("known", no_wrap=True)
         for row, could_be, allowed, known in found:
             name = label(row.name, row.quantile) + (f", {row.variation}" if several else "")

@@ -165,6 +165,10 @@ def unknowns(readout: FullReadout) -> Iterator[Unknown]:
         yield Unknown(row, could_be, allowed, known)
 
 
+def unknowns_title(readout: FullReadout) -> str:
+    return "Harm that could be hiding" if readout.compared_state == "canary" else "Not known yet"
+
+
 def margins(readout: FullReadout) -> list[str]:
     """Say what counts where the flag file names no margin, and which would hold today."""
     rows = [row for row in _worst(readout, (*_OPEN, "worse")) if row.margin_is_default and row.role == "guardrail"]

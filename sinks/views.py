@@ -37,6 +37,7 @@ from sinks.population.view import create_comparison_views
 from sinks.query.flag_views import flag_views
 from sinks.query.metrics import names_alone
 from sinks.query.open_events import segments_dataset
+from sinks.query.session import configure
 from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.query.templates import render
@@ -198,7 +199,7 @@ def _connect_to(
 def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
     scratch = Path(tempfile.gettempdir()) / f"evidence-duckdb-{os.getpid()}-{uuid4().hex[:8]}"  # one per database
     connection = duckdb.connect(config={"temp_directory": str(scratch), "autoinstall_known_extensions": False})
-    connection.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")  # the bar goes to stdout
+    configure(connection)
     if is_bucket(place):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 

@@ -143,4 +143,6 @@ def _model_changes(history: History) -> Iterator[Milestone]:
                 first_calls[snapshot] = min(first_calls.get(snapshot, (ALWAYS.until, "")), (used.since, model))
 
         for (_, old), (time, new) in pairwise(sorted(first_calls.values())):
-            yield Milestone(to_datetime(time).replace(microsecond=0), "model", f"{name} went from {old} to {new}")
+            yield Milestone(
+                to_datetime(time).replace(microsecond=0), "model", f"New model version in {name}: {new}, was {old}"
+            )

@@ -1,15 +1,12 @@
-"""Computes the positions in charts, for the terminal and the page. Right always means better."""
+"""Computes the positions of interval bars, for the terminal and the page. Right always means better."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from readout.result import EffectRow, FullReadout, TrendPoint
+from readout.result import EffectRow, FullReadout
 
 _REACHES: Final = (3.0, 6.0)
 """How many margins a chart shows to each side, at least and at most. Longer bars are cut."""
-
-_WIDTH: Final = 840  # of a course
-_HEIGHT: Final = 200
 
 
 class Bar(NamedTuple):
@@ -55,29 +52,3 @@ class MarginScale:
             return ()
         size = size or max(map(abs, found)) / _REACHES[0] or 1.0  # control has 0, of which a share is no margin
         return [value / size for value in found] if row.goal == "increase" else [-value / size for value in found[::-1]]
-
-
-def course(points: Sequence[TrendPoint], goal: str) -> Mapping[str, str | float] | None:
-    """Return the SVG paths of an effect over time: `band`, `line`, and the height of `zero`; None without two points.
-
-    The first intervals are too wide to show: the scale fits those of the later half, and the others are cut.
-    """
-    if len(points) < 2:  # noqa: PLR2004
-        return None
-    sign = 1 if goal == "increase" else -1
-    effects, lows, highs = ([sign * getattr(point, name) for point in points] for name in ("effect", "low", "high"))
-    half = len(points) // 2
-    shown = [0, *lows[half:], *highs[half:], *effects[half:]]
-    top, span = max(shown), max(shown) - min(shown) or 1
-
-    def path(values: Sequence[float]) -> list[str]:
-        heights = (min(max((top - value) / span, 0), 1) * _HEIGHT for value in values)
-        return [f"{number / (len(points) - 1) * _WIDTH:.1f},{place:.1f}" for number, place in enumerate(heights)]
-
-    return {
-        "line": "M" + "L".join(path(effects)),
-        "band": "M" + "L".join(path(lows) + path(highs)[::-1]) + "Z",
-        "zero": top / span * _HEIGHT,
-        "width": _WIDTH,
-        "height": _HEIGHT,
-    }

@@ -64,7 +64,7 @@ def summarize(readout: Readout, dead_letters: Iterable[DeadLetterCount]) -> Flag
         reason=words.brief(readout),
         as_of=readout.as_of,
         proposal=readout.proposal,
-        next_step=getattr(readout, "next_step", None),
+        next_step=readout.next_step,
         state=next((step.state for step in readout.ladder if step.current), None),
         owner=readout.decision.owner,
         decision_date=readout.decision.date,

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from importlib.resources import files
 from itertools import groupby
-from typing import Any, Final
+from typing import Final
 
 from jinja2 import Environment, FunctionLoader, StrictUndefined
 from markupsafe import Markup
@@ -13,7 +13,8 @@ from readout import format as figures
 from readout import words
 from readout.observed import INCIDENTS
 from readout.result import FullReadout, MetricRow, Readout
-from readout.web.charts import MarginScale, course
+from readout.web.charts import MarginScale
+from readout.web.plots import Plot, ReleasePlots
 
 _TITLES: Final = dict(zip(DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
@@ -21,7 +22,8 @@ _TITLES: Final = dict(zip(DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=T
 def page(readout: Readout, home: str | None = None) -> str:
     """Return the page of a readout; `home` is the address of the list of all flags."""
     why, advice = words.advice(readout)
-    known = {"readout": readout, "home": home, "words": words, "why": why, "advice": advice}
+    plots = ReleasePlots(readout) if readout.timeline.days else None
+    known = {"readout": readout, "home": home, "words": words, "why": why, "advice": advice, "plots": plots}
     if not isinstance(readout, FullReadout):
         return from_template("page.html", **known)
     return from_template(
@@ -31,7 +33,7 @@ def page(readout: Readout, home: str | None = None) -> str:
         metrics=[[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
         scale=MarginScale(readout, readout.metrics),
         segment_scale=MarginScale(readout, readout.segments),
-        curves=[[*curves] for _, curves in groupby(_curves(readout), key=lambda curve: curve["metric"])],
+        effects=[*_effects(readout, plots)] if plots and readout.compared_state != "internal" else [],
         unequal=[words.CHECKS[each.name].lower() for each in readout.checks if not each.ok and each.name in INCIDENTS],
         differing=next(_differing(readout), None),
         DIMENSIONS=_TITLES,
@@ -65,12 +67,8 @@ def _differing(readout: FullReadout) -> Iterator[tuple[MetricRow, MetricRow]]:
             yield row, clean
 
 
-def _curves(readout: FullReadout) -> Iterator[dict[str, Any]]:
-    """Yield the course of each metric that has one, with its verdict of today."""
+def _effects(readout: FullReadout, plots: ReleasePlots) -> Iterator[Plot]:
     rows = {(row.name, row.variation): row for row in readout.metrics}
     for trend in readout.trend:
-        row = rows[trend.name, trend.variation]
-        if drawn := course(trend.points, row.goal):
-            metric = figures.label(row.name, row.quantile)
-            label = f"{metric}, {row.variation}" if len(readout.proposals) > 1 else metric
-            yield {**drawn, "row": row, "metric": metric, "label": label}
+        if plot := plots.effect(trend, rows[trend.name, trend.variation]):
+            yield plot

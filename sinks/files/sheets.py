@@ -19,6 +19,7 @@ from sinks.files.cells import NUMBER, Meaning, clean, clean_array
 from sinks.files.delimited import BadRow, Csv, Reject, fold, refuse
 from sinks.files.listing import DataFile
 from sinks.files.text import cite, read_lines
+from sinks.query.session import configure
 from sinks.query.sql_text import literal, quoted
 from sinks.storage import parallel
 
@@ -120,7 +121,7 @@ def scratch_database() -> Iterator[duckdb.DuckDBPyConnection]:
     with TemporaryDirectory(prefix="evidence-") as spill, _explained("the data"):
         config = {"autoinstall_known_extensions": False, "temp_directory": spill}
         with closing(duckdb.connect(config=config)) as connection:
-            connection.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
+            configure(connection)
             yield connection
 
 

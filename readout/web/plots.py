@@ -1,0 +1,210 @@
+"""Lays out charts over time, for `plots.html`. Positions are percentages, so that labels keep their size on a phone."""
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from itertools import groupby, pairwise
+from typing import Final, NamedTuple
+
+from readout.format import amount, label, moment, share
+from readout.result import FullReadout, MetricRow, Readout, Trend
+
+_COLORS: Final = 6  # in page.css
+_TIME_TICKS: Final = 5
+_STATE_NAMES: Final = {"ab": "A/B test"}
+
+
+class Tick(NamedTuple):
+    """A label on an axis, from the left or from the top."""
+
+    place: float
+    text: str
+
+
+class Dot(NamedTuple):
+    """A point of a line."""
+
+    x: float
+    y: float
+    title: str = ""
+
+
+class Line(NamedTuple):
+    """Points that are connected."""
+
+    color: int
+    dots: Sequence[Dot]
+
+    @property
+    def path(self) -> str:
+        return "M" + "L".join(f"{dot.x:.2f},{dot.y:.2f}" for dot in self.dots)
+
+
+class Box(NamedTuple):
+    """A part of a stacked bar."""
+
+    color: int
+    x: float
+    width: float
+    y: float
+    height: float
+    title: str
+
+
+class Stretch(NamedTuple):
+    """A state on the time axis."""
+
+    state: str
+    text: str
+    x: float
+    width: float
+
+
+class Marker(NamedTuple):
+    """An edit, a new model version or a signal on the time axis."""
+
+    at: datetime
+    kind: str
+    text: str
+    x: float
+
+
+@dataclass(frozen=True, slots=True)
+class Plot:
+    """One chart."""
+
+    title: str
+    ticks: Sequence[Tick]
+    lines: Sequence[Line] = ()
+    boxes: Sequence[Box] = ()
+    band: Line | None = None
+    """The outline of a confidence interval."""
+    zero: float | None = None
+
+
+class ValueAxis:
+    """Round values from about `low` to about `high`."""
+
+    def __init__(self, low: float, high: float) -> None:
+        spread = high - low or abs(high) / 10 or 1.0
+        magnitude = 10 ** math.floor(math.log10(spread / 3))
+        self._step = next(each * magnitude for each in (1, 2, 5, 10) if each * magnitude >= spread / 3)
+        self._first = math.floor(low / self._step + 1e-9)
+        self._last = max(math.ceil(high / self._step - 1e-9), self._first + 1)
+
+    def place(self, value: float) -> float:
+        from_top = (self._last - value / self._step) / (self._last - self._first)
+        return min(max(from_top, 0), 1) * 100
+
+    def ticks(self, write: Callable[[float], str]) -> list[Tick]:
+        values = [number * self._step for number in range(self._first, self._last + 1)]
+        return [Tick(self.place(value), write(value)) for value in values]
+
+
+class ReleasePlots:
+    """The charts of a release, which share one time axis. The readout's timeline must have a row."""
+
+    def __init__(self, readout: Readout) -> None:
+        self._readout = readout
+        self._days = readout.timeline.days
+        self._step = timedelta(seconds=readout.timeline.step)
+        self._since = self._days[0].at
+        self._length = self._step * len(self._days)
+
+        names = dict.fromkeys([*readout.units, *self._days[0].calls])
+        self.colors: Mapping[str, int] = {name: number % _COLORS for number, name in enumerate(names)}
+
+    @property
+    def step_name(self) -> str:
+        names = {timedelta(hours=1): "hour", timedelta(days=1): "day", timedelta(days=7): "week"}
+        return names.get(self._step, f"{self._step // timedelta(hours=1)} hours")
+
+    @property
+    def time_ticks(self) -> list[Tick]:
+        every = math.ceil(len(self._days) / _TIME_TICKS)
+        times = [day.at for day in self._days[::every]]
+        return [Tick(self._x(time), f"{time:%H:%M}" if time.hour else f"{time.day} {time:%b}") for time in times]
+
+    def states(self) -> Iterator[Stretch]:
+        ladder = self._readout.ladder
+        edges = [*(self._x(step.from_) for step in ladder), 100]
+        for step, (left, right) in zip(ladder, pairwise(edges), strict=True):
+            if right > left:
+                yield Stretch(step.state, _STATE_NAMES.get(step.state, step.state.capitalize()), left, right - left)
+
+    def markers(self) -> list[Marker]:
+        """Return the milestones and the signals, in order of time."""
+        events = [(each.at, str(each.kind), each.text) for each in self._readout.timeline.milestones]
+        events += [(each.time, "alarm", f"Signal: {each.summary}") for each in self._readout.signals[:10]]
+        return [Marker(time, kind, text, self._x(time)) for time, kind, text in sorted(events)]
+
+    def traffic(self) -> Plot:
+        boxes = []
+        width = 100 / len(self._days)
+        for day in self._days:
+            total, bottom = sum(day.calls.values()), 100.0
+            for name, color in reversed([*self.colors.items()]):
+                if calls := day.calls.get(name):
+                    height = 100 * calls / total
+                    bottom -= height
+                    title = f"{moment(day.at)}: {name} {share(calls / total)}, {calls:,} calls"
+                    boxes.append(Box(color, self._x(day.at), width, bottom, height, title))
+        return Plot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
+
+    def daily(self) -> Iterator[Plot]:
+        """Yield each metric's own value of each day, the primary metric first."""
+        rows = {row.name: row for row in self._readout.metrics} if isinstance(self._readout, FullReadout) else {}
+        for row in rows.values():
+            values = [value for day in self._days for value in day.means.get(row.name, {}).values()]
+            if values:
+                axis = ValueAxis(min(values), max(values))
+                lines = [line for name in self.colors for line in self._lines(row, name, axis)]
+                yield Plot(label(row.name, row.quantile), axis.ticks(_writer(row)), lines)
+
+    def effect(self, trend: Trend, row: MetricRow) -> Plot | None:
+        """Return the effect on all units up to each time, with its interval; None without two points."""
+        points = trend.points
+        if len(points) < 2:  # noqa: PLR2004 - a line
+            return None
+
+        later = points[len(points) // 2 :]  # the first intervals are too wide to show
+        axis = ValueAxis(min(0, *(point.low for point in later)), max(0, *(point.high for point in later)))
+        line, low, high = (
+            [Dot(self._x(point.at), axis.place(getattr(point, name))) for point in points]
+            for name in ("effect", "low", "high")
+        )
+        color = self.colors[row.variation]
+        scale, unit = (100, " in points") if row.kind == "proportion" else (1, "")
+        return Plot(
+            title=f"{label(row.name, row.quantile)}: change with {row.variation}{unit}",
+            ticks=axis.ticks(lambda value: _number(value * scale, "+")),
+            lines=[Line(color, line)],
+            band=Line(color, [*low, *high[::-1]]),
+            zero=axis.place(0),
+        )
+
+    def _lines(self, row: MetricRow, variation: str, axis: ValueAxis) -> Iterator[Line]:
+        """Yield a line for each run of days with a value."""
+        values = [(day.at, day.means.get(row.name, {}).get(variation)) for day in self._days]
+        for _, run in groupby(values, key=lambda pair: pair[1] is None):
+            dots = [
+                Dot(self._x(time + self._step / 2), axis.place(value), f"{moment(time)}: {amount(value, row.kind)}")
+                for time, value in run
+                if value is not None
+            ]
+            if dots:
+                yield Line(self.colors[variation], dots)
+
+    def _x(self, time: datetime) -> float:
+        return min(max((time - self._since) / self._length, 0), 1) * 100
+
+
+def _writer(row: MetricRow) -> Callable[[float], str]:
+    if row.kind == "proportion":
+        return lambda value: f"{_number(value * 100)}%"
+    return _number
+
+
+def _number(value: float, sign: str = "-") -> str:
+    return f"{value:{sign},.8g}".replace("-", "−") if value else "0"

@@ -1,0 +1,196 @@
+"""A candidate with a better primary metric is expanded only if all four proofs are shown."""
+
+import pytest
+
+from contracts.times import to_microseconds
+from signals.store import Acknowledgement, SignalStore
+from tests.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said, status
+from tests.signals.test_signal import SIGNAL
+
+REFUNDED = metric(None, "proportion", "happened", "decrease", event="refund", margin=0.1)
+BY_CUSTOMER = REFUNDED | {"unit": "customer_id", "window": "2d"}
+
+
+def guarded(root, **metrics):
+    return Play(root, metrics={"solved": SOLVED, "cost": COST, **metrics}, guardrailMetrics=["cost", *metrics])
+
+
+def better(play, days=5, count=2_000):
+    """Yield the time, ID and variation of units, and the chance that each is solved."""
+    for day, unit, variation in play.units(0, days, count):
+        yield day, unit, variation, 0.7 if variation == "candidate" else 0.5
+
+
+def test_attributes_that_differ_at_entry_break_the_assignment(tmp_path):
+    play = Play(tmp_path, attributes=["plan"])
+    for day, unit, variation, rate in better(play):
+        is_pro = play.rng.random() < (0.5 if variation == "candidate" else 0.3)
+        play.call(day, unit, variation, rate, ran={"attributes": {"plan": "pro" if is_pro else "free"}})
+    result = play.read()
+    assert (result.proposal, status(result, "assignment")) == ("pause", "broken")
+    assert "The variations differ at entry" in said(result)
+
+
+@pytest.mark.parametrize(
+    ("mark", "share", "execution"),
+    [("failed", 0.2, "broken"), ("cancelled", 0.2, "broken"), ("failed", 0.018, "not_shown")],
+)
+def test_calls_without_an_answer_count_against_the_execution(tmp_path, mark, share, execution):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate, ran={mark: bool(variation == "candidate" and play.rng.random() < share)})
+    result = play.read()
+    assert status(result, "execution") == execution
+    assert result.proposal != "expand"
+
+
+@pytest.mark.parametrize(("ran", "contrast"), [({"modelRoute": "gpt-4o"}, 0.4), ({"fallbackUsed": True}, 0.4), ({}, 1)])
+def test_calls_that_ran_another_route_lower_the_contrast(tmp_path, ran, contrast):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate, ran=ran if variation == "candidate" and play.rng.random() < 0.6 else {})
+    result = play.read()
+    assert row(result, "cost").contrast == pytest.approx(contrast, abs=0.04)
+    assert result.proposal == ("expand" if contrast == 1 else "continue")
+
+
+def test_customers_who_meet_both_variations_cannot_show_non_inferiority(tmp_path):
+    play = guarded(tmp_path, refunded=BY_CUSTOMER)
+    for number, (day, unit, variation, rate) in enumerate(better(play, count=4_000)):
+        play.call(day, unit, variation, rate, ran={"attributes": {"customer_id": f"c{number // 6}"}})
+    result = play.read()
+    assert (result.proposal, status(result, "execution")) == ("continue", "not_shown")
+    assert "each customer_id meets both variations" in said(result)
+
+
+@pytest.mark.parametrize(
+    ("attributes", "problem"),
+    [
+        (lambda unit: {"customerId": unit}, "no exposure has the attribute customer_id; they have: customerId"),
+        (
+            lambda unit: {"customer_id": unit if unit.endswith("0") else "undefined"},
+            "90% of the units have the customer_id 'undefined'",
+        ),
+    ],
+)
+def test_an_attribute_that_cannot_name_customers_is_named(tmp_path, attributes, problem):
+    play = guarded(tmp_path, refunded=BY_CUSTOMER)
+    for day, unit, variation, rate in better(play, count=1_000):
+        play.call(day, unit, variation, rate, ran={"attributes": attributes(unit)})
+    result = play.read()
+    assert result.proposal == "continue"
+    assert problem in said(result)
+
+
+def test_a_customer_who_logs_in_at_the_second_call_counts(tmp_path):
+    play = guarded(tmp_path, refunded=BY_CUSTOMER)
+    for day, unit, variation, rate in better(play, count=100):
+        play.call(day, unit, variation, rate)
+        play.expose(day + 2 * MINUTE, unit, variation, attributes={"customer_id": f"c{unit}"})
+        play.send("outcomes", day + 5 * MINUTE, f"c{unit}", None, event="refund")
+    assert row(play.read(), "refunded").value == 1
+    assert play.ask("SELECT min(refunded), count(refunded) > 50 FROM units_route") == [(1, True)]
+
+
+@pytest.mark.parametrize(
+    ("delivers", "evidence", "text"),
+    [
+        pytest.param(lambda day: day > 2, "shown", "", id="starts late"),
+        pytest.param(lambda day: day < 5.3, "shown", "", id="runs at night"),
+        pytest.param(
+            lambda day: day < 4, "not_shown", "Nothing has come for refunded of units from 11 June", id="has stopped"
+        ),
+        pytest.param(lambda day: not 1 < day < 5, "not_shown", "covers only 33%", id="lacks most days"),
+    ],
+)
+def test_a_missing_row_is_a_zero_only_while_its_source_delivers(tmp_path, delivers, evidence, text):
+    play = guarded(tmp_path, refunded=REFUNDED)
+    for day, unit, variation, rate in better(play, days=6, count=2_400):
+        play.call(day, unit, variation, rate)
+        if delivers(day) and play.rng.random() < 0.3:
+            play.send("outcomes", day + MINUTE, unit, None, event="refund")
+    result = play.read()
+    assert row(result, "refunded").control_value == pytest.approx(0.3, abs=0.05)
+    assert status(result, "evidence") == evidence
+    assert text in said(result)
+
+
+@pytest.mark.parametrize(("rows", "proposal"), [(0, "expand"), (3, "expand"), (200, "continue")])
+def test_rare_is_not_absent_but_many_rows_that_join_nothing_are(tmp_path, rows, proposal):
+    play = guarded(tmp_path, refunded=REFUNDED)
+    for number, (day, unit, variation, rate) in enumerate(better(play)):
+        play.call(day, unit, variation, rate)
+        if number < rows:
+            play.send("outcomes", day + MINUTE, unit.removeprefix("u"), None, event="refund")
+    result = play.read()
+    assert result.proposal == proposal
+    assert ("none of 200 refund events joins" in said(result)) == (proposal == "continue")
+
+
+def test_feedback_of_few_units_names_no_winner_and_pauses_nothing(tmp_path):
+    play = guarded(tmp_path, liked=metric("up", "proportion", "last", "increase", event="thumb"))
+    for day, unit, variation, rate in better(play, count=3_000):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < (0.2 if variation == "candidate" else 0.1):
+            play.send("outcomes", day + MINUTE, unit, variation, event="thumb", up=bool(play.rng.random() < rate))
+    result = play.read()
+    assert (result.proposal, row(result, "liked").verdict) == ("continue", "unfit")
+    assert "missing: 0" in said(result)
+    assert "renamed" not in said(result)
+
+
+def test_refused_records_count_against_their_own_phase_until_they_are_replayed(tmp_path):
+    play = Play(tmp_path, states=[("internal", -1), ("ab", 0)])
+    play.traffic(-1, 0, 100, {"candidate": 1}, ran={"fallbackUsed": "maybe"})
+    units = [*better(play)]
+    refused = [each for each in units if each[2] == "candidate"][::20]
+    for each in units:
+        play.call(*each, ran={"fallbackUsed": "maybe"} if each in refused else {})
+    assert status(play.read(), "evidence") == "broken"
+
+    for day, unit, variation, _ in refused:
+        play.expose(day, unit, variation)
+    result = play.read()
+    assert (result.proposal, sum(result.units.values())) == ("expand", 2_000)
+
+
+@pytest.mark.parametrize("attributes", [None, ["plan"]])
+def test_harm_to_a_segment_proposes_the_scoped_action_and_excluding_it_keeps_the_result(tmp_path, attributes):
+    play = Play(tmp_path, attributes=attributes, rollbackAction={"scoped": "take the plan out"})
+    for day, unit, variation, rate in better(play, count=3_000):
+        plan = "pro" if play.rng.random() < 0.1 else "free"
+        cost = 1.5 if (plan, variation) == ("pro", "candidate") else 1
+        play.call(day, unit, variation, rate, cost, ran={"attributes": {"plan": plan, "id": unit}, "segments": [plan]})
+    result = play.read()
+    assert (result.proposal, result.next_step) == ("pause", "exclude_segment")
+    assert [(harm.metric, harm.attribute, harm.value) for harm in result.harms] == [("cost", "plan", "pro")]
+    assert "Scoped action: take the plan out." in said(result)
+
+    play.edit(exclusions=["pro"])
+    assert play.read().proposal == "expand"
+
+
+@pytest.mark.parametrize("state", ["internal", "ab"])
+def test_a_threshold_that_is_exceeded_over_the_whole_phase_is_harm(tmp_path, state):
+    play = Play(tmp_path, states=[(state, 0)], rollbackWhen={"dear": {"metric": "cost", "above": 0.9, "window": "15m"}})
+    play.traffic(0, 3, 1_000, gain=0.2)
+    result = play.read()
+    assert (result.proposal, [harm.value for harm in result.harms]) == ("pause", ["dear"])
+
+
+@pytest.mark.parametrize("remedy", ["acknowledge", "change the route"])
+def test_a_severe_issue_holds_the_release_long_after_its_signal(tmp_path, remedy):
+    play = Play(tmp_path)
+    play.traffic(0, 5, 1_500, gain=0.2)
+    store = SignalStore(play.storage)
+    issue = SIGNAL.model_copy(update={"flag_key": "route", "kind": "severe_issue", "time": to_microseconds(at(1))})
+    store.add(issue)
+    store.end(issue.model_copy(update={"ended": to_microseconds(at(1.1))}))
+    assert f"evidence signals ack {issue.id[:8]}" in said(play.read())
+
+    if remedy == "acknowledge":
+        store.acknowledge(issue, Acknowledgement(time=to_microseconds(at(5)), why="fixed", by="me"))
+    else:
+        play.edit(prompt="p2")
+        play.traffic(5, 8, 1_500, gain=0.2)
+    assert play.read().proposal == "expand"

@@ -1,0 +1,123 @@
+"""The same events give the same figures: from facts or from events, on time or late, in a readout or in SQL."""
+
+import random
+from dataclasses import replace
+
+import pytest
+from msgspec import to_builtins
+
+from readout.lake import observe
+from readout.readout import readout
+from readout.saved import read_saved, text_to_save
+from tests.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split
+
+METRICS = {
+    "solved": SOLVED,
+    "cost": COST | {"aggregate": "sum", "window": "1d"},
+    "calls": metric(None, "mean", "count", "increase", "1d"),
+    "slowest": metric("ms", "quantile", "max", "decrease", quantile=0.9),
+    "latency": metric("ms", "quantile", "each", "decrease", "1d", quantile=0.9),
+    "per_answer": metric("cost", "mean", "each", "decrease", "1d"),
+    "per_solved": {"kind": "ratio", "numerator": "cost", "denominator": "solved", "goal": "decrease"},
+    "refunds": metric("amount", "mean", "sum", "decrease", "1d", event="refund", missing=0, unit="customer_id"),
+}
+FIGURES = ("units", "metrics", "segments", "periods", "proofs", "checks", "trend", "next_step")
+
+
+def played(root, seed):
+    """Return a ramp with units that return, switch, fall back and fail; no worker has read its events."""
+    play = Play(
+        root, allocation=None, metrics=METRICS, states=[("canary", 0), ("ab", 1)], attributes=["plan", "customer_id"]
+    )
+    chance = random.Random(seed)  # noqa: S311 - made-up events
+    for day, user, bucket in sorted([*play.visits(60, 0, 6, 1), *play.visits(2_000, 0, 6, 0.05)]):
+        variation = "candidate" if bucket < (0.2 if day < 3 else 0.7) else "control"
+        ran = {"attributes": {"plan": "ab"[len(user) % 2], "customer_id": f"c{user}"}}
+        ran |= {chance.choice(["fallbackUsed", "failed", "cancelled"]): chance.random() < 0.1}
+        identity = {"eventId": f"{user} {day}"} if chance.random() < 0.5 else {}
+        play.call(day, user, variation, ran=ran, ms=chance.lognormvariate(0, 1), **identity)
+        if chance.random() < 0.1:
+            play.send("outcomes", day + 5 * MINUTE, f"c{user}", None, event="refund", amount=chance.randrange(9))
+    return play
+
+
+def figures(result):
+    document = to_builtins(result)
+    return {name: document[name] for name in FIGURES}
+
+
+def nearly(value):
+    """Return a value that equals those that differ only in the order in which numbers were added up."""
+    if isinstance(value, dict):
+        return {key: nearly(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [*map(nearly, value)]
+    return pytest.approx(value, rel=1e-6, abs=1e-9) if isinstance(value, float) else value
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_facts_give_the_same_readout_as_open_events(tmp_path, seed):
+    play = played(tmp_path, seed)
+    from_events = figures(play.read(close=False))
+    assert play.ask("SELECT count(*) FROM facts") == [(0,)]
+    assert figures(play.read()) == nearly(from_events)
+    assert play.ask("SELECT count(*) > 500 FROM facts") == [(True,)]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_late_and_repeated_records_give_the_same_readout(tmp_path, seed):
+    on_time = played(tmp_path / "on time", seed)
+    expected = figures(on_time.read())
+
+    play, chance = played(tmp_path / "late", seed), random.Random(seed)  # noqa: S311 - made-up delays
+    held_back = {}
+    for topic, log in play.lab.logs.items():
+        held_back[topic] = [record for record in log[:-20] if chance.random() < 0.3]
+        replayed = [record for record in log if chance.random() < 0.2]
+        log[:] = [record for record in log if record not in held_back[topic]]
+        held_back[topic] += replayed
+    play.work()
+    for topic, records in held_back.items():
+        play.lab.publish(topic, *records)
+
+    assert figures(play.read(close=False)) == nearly(expected)
+    assert figures(play.read()) == nearly(expected)
+    assert play.ask("SELECT count(*) > 300 FROM unjoined WHERE reason = 'late'") == [(True,)]
+
+
+def test_the_unit_view_counts_late_records_once(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST | {"aggregate": "sum"}})
+    play.expose(0, "late outcome", "control")
+    play.send("outcomes", MINUTE, "late exposure", "candidate", event="done", cost=2)
+    play.call(3, "later", "control")
+    play.work()
+    for _ in range(2):
+        play.send("outcomes", MINUTE, "late outcome", "control", event="done", cost=1)
+        play.expose(0, "late exposure", "candidate")
+        play.work()
+        units = play.ask("SELECT unit_id, cost, answered FROM units_route WHERE unit_id <> 'later' ORDER BY 1")
+        assert units == [("late exposure", 2, True), ("late outcome", 1, True)]
+    assert play.ask("SELECT outcomes FROM facts WHERE unit_id = 'late outcome'") == [(0,)]
+
+
+@pytest.mark.parametrize("is_ramp", [True, False])
+def test_the_query_of_a_readout_gives_its_figures(tmp_path, is_ramp):
+    play = played(tmp_path, 1) if is_ramp else Play(tmp_path, metrics=METRICS)
+    for day, unit, variation in () if is_ramp else play.units(0, 4, 300, split(0.5)):
+        play.call(day, unit, variation, ms=day, ran={"attributes": {"customer_id": unit}})
+    result = play.read()
+    assert len(result.periods) == 1 + is_ramp
+
+    by_variation = {variation: values for _, variation, _, *values in play.ask(result.sql)}
+    assert by_variation["control"] == nearly([each.control_value for each in result.metrics])
+    assert by_variation["candidate"] == nearly([each.value for each in result.metrics])
+
+
+def test_a_saved_readout_is_the_same(tmp_path):
+    play = played(tmp_path / "lake", 1)
+    play.work()
+    observed = observe(play.root, "route", at(6))
+    (tmp_path / "saved.json").write_text(text_to_save(observed))
+    saved = read_saved(tmp_path / "saved.json", "route")
+    assert to_builtins(readout(saved)) == to_builtins(readout(observed))
+    assert row(readout(replace(saved, has_equal_budget=True))).low < row(readout(saved)).low

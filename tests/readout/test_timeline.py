@@ -1,0 +1,223 @@
+"""A readout covers a whole release: ramps, rollbacks, restarts, corrected flag files and units that return."""
+
+import pytest
+
+from contracts.errors import UnknownExperiment
+from tests.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
+
+BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}
+
+
+def test_a_ramp_over_a_rising_base_rate_makes_no_winner(tmp_path):
+    play = Play(tmp_path, allocation=None)
+    for since, share, base in (0, 0.05, 0.4), (3, 0.3, 0.6), (6, 0.8, 0.8):
+        play.traffic(since, since + 3, 1_500, split(share), base=base)
+    result = play.read()
+    assert (result.proposal, len(result.periods)) == ("continue", 3)
+    assert row(result).effect == pytest.approx(0, abs=0.04)
+    assert "unchecked" in result.proofs[0].text
+
+
+@pytest.mark.parametrize(("share", "step"), [(0.8, "expand"), (1, "make_default")])
+def test_the_result_survives_the_advice_to_expand(tmp_path, share, step):
+    play = Play(tmp_path)
+    play.traffic(0, 4, 2_000, gain=0.15)
+    assert play.read().next_step == "expand"
+    play.edit(allocation=split(share))
+    play.traffic(4, 6, 600, split(share), gain=0.15)
+    result = play.read()
+    assert (result.next_step, result.grade) == (step, "clean")
+    assert [each.text for each in result.timeline.milestones] == [
+        "Changed allocation (control 20%, candidate 80%)" if share < 1 else "Changed allocation (candidate 100%)"
+    ]
+
+
+def test_a_short_rollback_has_no_weight(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 3, 1_500)
+    play.traffic(3, 3.2, 100, {"control": 1}, base=0)
+    play.traffic(3.2, 6, 1_500)
+    result = play.read()
+    assert [bool(period.weight) for period in result.periods] == [True, False, True]
+    assert (result.proposal, result.grade) == ("continue", "clean")
+
+
+@pytest.mark.parametrize(("days", "assignment"), [(0.3, "shown"), (1.5, "broken")])
+def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days, assignment):
+    play = Play(tmp_path)
+    play.traffic(0, 6, 3_000, gain=0.15)
+    play.traffic(6, 6 + days, 300, split(0.85), gain=0.15)
+    result = play.read()
+    assert [period.is_declared for period in result.periods] == [True, False]
+    assert status(result, "assignment") == assignment
+
+
+def test_a_candidate_without_any_exposure_is_a_sample_ratio_mismatch(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 1, 300, {"control": 1})
+    assert "Sample ratio mismatch: candidate got 0%" in said(play.read())
+
+
+def test_each_state_compares_its_own_units(tmp_path):
+    play = Play(tmp_path, states=[("internal", 0), ("canary", 1), ("ab", 3), ("decision", 6), ("cleanup", 7)])
+    seen = []
+    for since, until, count, share in (
+        (0, 1, 50, 1),
+        (1, 3, 1_500, 0.1),
+        (3, 6, 2_000, 0.5),
+        (6, 7, 300, 0.5),
+        (7, 9, 400, 1),
+    ):
+        play.traffic(since, until - 0.01, count, split(share), gain=0.15)
+        result = play.read()
+        seen.append((result.state, result.next_step, result.proposal, sum(result.units.values())))
+    assert seen == [
+        ("internal", "start_canary", None, 50),
+        ("canary", "start_test", None, 1_500),
+        ("ab", "expand", "expand", 2_000),
+        ("decision", "make_default", "expand", 2_000),
+        ("cleanup", "remove_route", None, 2_000),
+    ]
+
+
+def test_a_harmful_canary_is_stopped_before_any_window_has_ended(tmp_path):
+    play = Play(tmp_path, states=[("canary", 0)], metrics=BY_USER)
+    play.traffic(0, 1, 2_000, split(0.1), cost=3)
+    result = play.read()
+    assert (result.proposal, row(result, "cost").verdict) == ("pause", "worse")
+
+
+def test_corrected_states_apply_to_the_past_and_are_marked(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 2, 800, gain=0.2)
+    play.traffic(2, 2.5, 400, gain=-0.6, cost=20)
+    play.traffic(2.5, 5, 800, gain=0.2)
+    assert play.read().proposal == "pause"
+    play.edit(states=[("ab", 0), ("offline", 2), ("ab", 2.5)])
+    result = play.read()
+    assert (result.proposal, sum(result.units.values())) == ("expand", 1_600)
+    assert "offline from 10 June 00:00 to 10 June 12:00 UTC" in said(result)
+    assert "Edited afterwards" in said(result)
+
+
+def test_a_newer_flag_file_is_used_before_a_worker_has_read_it(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 2, 1_500, gain=0.2, cost=1.3)
+    assert play.read().proposal == "pause"
+    newer = play.contract(metrics={"solved": SOLVED, "cost": COST | {"margin": "50%"}})
+    assert play.read(newer=newer).proposal == "expand"
+
+
+def test_another_route_restarts_only_its_own_comparison(tmp_path):
+    three = {"control": 0.34, "candidate": 0.33, "third": 0.33}
+    play = Play(tmp_path, allocation=three)
+    play.traffic(0, 3, 1_500, three, gain=-0.3)
+    play.edit(prompt="p2")
+    play.traffic(3, 6, 1_500, three, gain=0.2)
+    result = play.read()
+    assert row(result).verdict == "better"
+    assert row(result, variation="third").units > 1.8 * row(result).units
+    assert "The comparison of candidate restarted" in said(result)
+
+
+def test_correcting_the_name_of_a_route_restarts_nothing(tmp_path):
+    play = Play(tmp_path, prompt="typo")
+    play.traffic(0, 3, 1_500, gain=0.2, ran={"promptVersion": "p1"})
+    assert status(play.read(), "execution") == "not_shown"
+    play.edit(prompt="p1")
+    assert play.read().proposal == "expand"
+
+
+def test_an_earlier_experiment_stays_readable(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 3, 1_500, gain=0.2)
+    play.edit(key="second", states=[("ab", 3)])
+    play.traffic(3, 6, 1_000, gain=-0.2)
+    first, second = play.read(experiment="first"), play.read()
+    assert (first.next_step, sum(first.units.values())) == ("make_default", 1_500)
+    assert (second.next_step, sum(second.units.values())) == ("roll_back", 1_000)
+    assert [each.key for each in second.experiments] == ["first", "second"]
+    with pytest.raises(UnknownExperiment, match="route has no experiment third; it has: first, second"):
+        play.read(experiment="third")
+
+
+def test_users_who_return_enter_fairly_after_a_canary(tmp_path):
+    """Daily users solve more. Those who switch open a new window at once, while control's are still open."""
+    play = Play(tmp_path, states=[("canary", 0), ("ab", 1)], metrics=BY_USER)
+    for users, per_day, rate in (500, 1.5, 0.8), (3_000, 0.05, 0.3):
+        for day, user, bucket in play.visits(users, 0, 5.5, per_day):
+            play.call(day, user, "candidate" if bucket < (0.05 if day < 1 else 0.5) else "control", rate)
+    result = play.read()
+    assert (result.proposal, status(result, "assignment")) == ("continue", "shown")
+    assert row(result).effect == pytest.approx(0, abs=0.06)
+
+
+@pytest.mark.parametrize("later", [0.8, 0])
+def test_a_ramp_or_a_rollback_does_not_cut_windows_short(tmp_path, later):
+    calls = metric(None, "mean", "count", "increase", "3d")
+    play = Play(tmp_path, allocation=None, metrics={"calls": calls}, primaryMetric="calls", guardrailMetrics=[])
+    for day, user, bucket in play.visits(1_500, 0, 8, 0.4):
+        variation = "candidate" if bucket < (0.3 if day < 4 else later) else "control"
+        if later or day < 4 or bucket >= 0.3:  # after the rollback, the candidate's users get no answers at all
+            play.call(day, user, variation)
+    assert row(play.read(), "calls").relative == pytest.approx(0, abs=0.07)
+
+
+def test_recent_traffic_of_returning_users_vetoes_a_winner(tmp_path):
+    play = Play(tmp_path, metrics=BY_USER)
+    for day, user, bucket in play.visits(600, 0, 9, 1):
+        is_candidate = bucket < 0.5
+        play.call(
+            day,
+            user,
+            "candidate" if is_candidate else "control",
+            0.5 + 0.2 * is_candidate,
+            1 + (is_candidate and day > 8),
+        )
+    result = play.read()
+    assert (result.proposal, row(result).verdict, row(result, "cost").verdict) == ("pause", "better", "as_good")
+    assert [(harm.kind, harm.metric, harm.value) for harm in result.harms] == [("recent", "cost", "last day")]
+
+
+def test_minimum_days_counts_days_with_evidence(tmp_path):
+    play = Play(tmp_path, metrics=BY_USER, minimumDays=4)
+    play.traffic(0, 5, 2_000, gain=0.3)
+    assert [reason.rule for reason in play.read().reasons] == ["minimum_days"]
+    play.traffic(5, 7, 800, gain=0.3)
+    assert play.read().proposal == "expand"
+
+
+@pytest.mark.parametrize(("is_moved", "step"), [(False, "keep_control"), (True, "continue")])
+def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, is_moved, step):
+    play = Play(tmp_path, decisionDate=str(at(5 if is_moved else 2).date()))
+    play.traffic(0, 1, 400)
+    play.edit(decisionDate=str(at(2).date()), minimumUnits=10)
+    play.traffic(1, 3, 800)
+    result = play.read()
+    assert (result.next_step, row(result).is_final) == (step, not is_moved)
+    assert (row(result).units + row(result).control_units == 800) == (not is_moved)
+
+
+def test_the_timeline_has_each_days_own_values_and_new_model_versions(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 6, 600):
+        snapshot = "-2025-04-14" if day < 3 else "-2026-06-01"
+        ran = {"modelRoute": MODELS[variation] + snapshot * (variation == "candidate")}
+        play.call(day, unit, variation, rate=day >= 3, ran=ran)
+    timeline = play.read().timeline
+    assert [day.means["solved"]["control"] for day in timeline.days] == [0, 0, 0, 1, 1, 1]
+    assert [sum(day.calls.values()) for day in timeline.days] == [100] * 6
+    [milestone] = timeline.milestones
+    assert (milestone.at.date(), milestone.text) == (
+        at(3).date(),
+        "New model version in candidate: gpt-4.1-2026-06-01, was gpt-4.1-2025-04-14",
+    )
+
+
+def test_when_nothing_counts_the_readout_says_where_the_records_went(tmp_path):
+    play = Play(tmp_path, states=[("ab", 2)])
+    play.traffic(0, 1, 30)
+    play.traffic(2, 3, 20, ran={"fallbackUsed": "maybe"})
+    notes = " ".join(play.read().notes)
+    assert "30 before the first state" in notes
+    assert "20 schema violation" in notes
