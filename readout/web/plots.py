@@ -88,7 +88,7 @@ class ValueAxis:
 
     def __init__(self, low: float, high: float) -> None:
         spread = high - low or abs(high) / 10 or 1.0
-        magnitude = 10 ** math.floor(math.log10(spread / 3))
+        magnitude = 10.0 ** math.floor(math.log10(spread / 3))
         self._step = next(each * magnitude for each in (1, 2, 5, 10) if each * magnitude >= spread / 3)
         self._first = math.floor(low / self._step + 1e-9)
         self._last = max(math.ceil(high / self._step - 1e-9), self._first + 1)
