@@ -13,9 +13,11 @@ from pydantic import SecretStr
 from contracts.durations import parse_duration
 from pipeline.settings import PREFIX, Settings, describe
 
-__all__ = ["environment", "run", "running"]
+__all__ = ["PYTHONPATH", "environment", "run", "running"]
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
+_TESTS: Final = Path(__file__).resolve().parent
+PYTHONPATH: Final = os.pathsep.join([str(_TESTS.parent), str(_TESTS / "without_pandas")])
 TIMEOUT_S: Final = 120.0
 STOP_S: Final = 60.0
 
@@ -53,9 +55,9 @@ def running(variables: Mapping[str, str], *arguments: str, log: Path) -> Iterato
 
 
 def _inherited() -> dict[str, str]:
-    """Return this process's environment without EVIDENCE_* and COLUMNS, and with the checkout on PYTHONPATH."""
+    """Return this process's environment without EVIDENCE_* and COLUMNS, and with `PYTHONPATH`."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
-    return kept | {"PYTHONPATH": str(Path(__file__).resolve().parent.parent)}
+    return kept | {"PYTHONPATH": PYTHONPATH}
 
 
 def _text(name: str, value: object) -> str:

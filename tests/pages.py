@@ -7,6 +7,7 @@ numbers must be equal.
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from pipeline.settings import PREFIX
+from tests.commands import EVIDENCE, PYTHONPATH
 
 __all__ = ["README", "ROOT", "Exchange", "Terminal", "assert_shown", "blocks", "docs", "exchanges", "rehearse"]
 
@@ -69,7 +71,7 @@ class Terminal:
     def __post_init__(self) -> None:
         """Create the links and programs in the directory."""
         (self.directory / "examples").symlink_to(ROOT / "examples")
-        self.install("evidence", f"{sys.executable} -c 'from cli.main import command; command()'")
+        self.install("evidence", shlex.join(["env", f"PYTHONPATH={PYTHONPATH}", *EVIDENCE]))
         self.install("python", sys.executable)
 
     def install(self, name: str, command: str) -> None:

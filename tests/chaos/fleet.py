@@ -13,7 +13,7 @@ from typing import Final
 
 from pipeline.settings import PREFIX
 from tests.chaos.points import Plan
-from tests.commands import environment
+from tests.commands import PYTHONPATH, environment
 from tests.integration.deployment import Deployment, RunningWorker
 from tests.waiting import until
 
@@ -76,6 +76,7 @@ class Fleet:
                     **kept,
                     **environment(self.deployment.settings),
                     **(plan.variables() if plan else {}),
+                    "PYTHONPATH": PYTHONPATH,
                     "CHAOS_HURRY": "1",
                     **variables,
                 },

@@ -16,6 +16,7 @@ from sinks.storage import LocalStorage
 from sinks.views import connect
 from tests.chaos.forms import long_form
 from tests.chaos.points import COMPACTING, Plan
+from tests.commands import PYTHONPATH
 from tests.operations.audit.auditing import topics_of
 from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.waiting import until
@@ -30,7 +31,7 @@ def compaction(lake: Path, plan: Plan) -> Iterator[subprocess.Popen[bytes]]:
     copy_lake(lab_with_small_files().storage, LocalStorage(lake))
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.chaos.compaction", str(lake)],
-        env=os.environ | plan.variables(),
+        env=os.environ | plan.variables() | {"PYTHONPATH": PYTHONPATH},
         cwd=ROOT,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
