@@ -1,4 +1,4 @@
-# `make` lists what there is. Everything runs from .venv in this checkout, which `make venv` builds from the locks.
+# `make` lists the recipes. Everything runs from .venv in this checkout, which `make venv` builds from the locks.
 
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 NEWEST_PYTHON ?= 3.15
@@ -13,15 +13,18 @@ COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-ver
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo test newest guarantees chaos fmt lint bench recovery broker lock release
+.PHONY: help venv demo quick test newest guarantees chaos fmt lint bench recovery broker lock release
 
 help: ## list these recipes
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 10
 
 venv: $(BIN)/evidence ## build .venv from the locks, with the project in it
 
-demo: venv ## publish a planted A/B test to a broker of its own, run the worker, compare
+demo: venv ## run a sample A/B test on an embedded broker, and check the result
 	$(BIN)/evidence demo
+
+quick: venv ## the tests that need no broker and are not marked slow; about two minutes on two cores
+	HYPOTHESIS_PROFILE=ci $(BIN)/pytest $(BESIDE) --quiet -m "not (slow or kafka or embedded)"
 
 test: lint ## what CI runs: lint, and all tests with both brokers
 	$(BIN)/pytest $(BESIDE)
@@ -39,7 +42,7 @@ chaos: venv ## kill, hang and starve workers and brokers for CHAOS_MINUTES (60),
 	CHAOS_MINUTES=$(or $(CHAOS_MINUTES),60) $(BIN)/pytest tests/chaos
 	$(BIN)/python -m tests.chaos.long --minutes $(or $(CHAOS_MINUTES),60) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(CHAOS_BUCKET),--bucket)
 
-fmt: venv ## bring the code into shape
+fmt: venv ## format the code and apply safe lint fixes
 	$(BIN)/ruff check --fix-only --quiet .
 	$(BIN)/ruff format .
 
@@ -50,7 +53,7 @@ lint: venv ## ruff, mypy, import-linter
 	$(BIN)/mypy --config-file client/pyproject.toml client/evidence_client
 	$(BIN)/lint-imports
 
-bench: venv ## measure the hot path, then all of it beside what one would write instead; takes minutes
+bench: venv ## benchmark the hot path, then the whole pipeline against simpler alternatives; takes minutes
 	$(BIN)/pytest benchmarks --benchmark-only --benchmark-columns=min,median,rounds
 	$(BIN)/python -m benchmarks.open_units
 	$(BIN)/python -m benchmarks.end_to_end
@@ -61,18 +64,18 @@ bench: venv ## measure the hot path, then all of it beside what one would write 
 	$(BIN)/python -m benchmarks.client_latency
 	$(BIN)/python -m benchmarks.soak --units 300000 --minutes 5 --picture build/soak.png
 
-recovery: venv ## measure how long partitions stand still when their worker is killed
+recovery: venv ## measure how long partitions are stalled when their worker is killed
 	$(BIN)/python -m benchmarks.recovery
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.brokers run
 
-lock: venv ## write the locks again from pyproject.toml
+lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --upgrade --all-extras pyproject.toml client/pyproject.toml --output-file requirements-dev.txt
 	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra delta --extra msk --extra notify --extra readout pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
 
-release: venv ## store what later versions must keep: what programs build on, and a lake
+release: venv ## record the public interface and a lake, which later versions must keep supporting
 	RELEASE=1 $(BIN)/pytest tests/released tests/integration/test_json.py tests/readout/test_commands.py -k "keep or stay or saved"
 	$(BIN)/python -m tests.releases $$(git rev-parse --short=7 HEAD)
 

@@ -20,22 +20,48 @@ from tests.object_stores import CREDENTIALS, moto_server, new_lake
 
 CI = os.environ.get("CI", "").lower() in {"1", "true"}
 
+SLOW = (
+    "tests/benchmarks/",
+    "tests/chaos/",
+    "tests/cli/signals/",
+    "tests/integration/",
+    "tests/monitoring/test_alerts.py",
+    "tests/operations/audit/",
+    "tests/operations/demo/",
+    "tests/operations/doctor/test_findings.py",
+    "tests/operations/doctor/test_healthy.py",
+    "tests/operations/serve/test_browser.py",
+    "tests/operations/topics/",
+    "tests/pipeline/join/test_large_closes.py",
+    "tests/readout/",
+    "tests/releases/",
+    "tests/sinks/test_compaction.py",
+    "tests/sinks/test_delta_log.py",
+    "tests/sinks/test_erasure.py",
+    "tests/sinks/test_forgetting.py",
+    "tests/sinks/test_retention.py",
+    "tests/test_demo.py",
+)
+"""What `make quick` skips besides the tests with a broker: these build whole lakes, or start other programs."""
+
+QUICK = ("tests/readout/test_decision.py", "tests/readout/test_statistics.py")
+"""Exceptions to `SLOW`."""
+
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)
 hypothesis.settings.register_profile("ci", max_examples=20, deadline=None, derandomize=True, print_blob=True)
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if CI else "dev"))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests by the broker that they use, and run those with a broker first.
-
-    They mostly wait, so they run well in parallel (make test).
-    """
+    """Mark slow tests and those that use a broker. The latter run first: they mostly wait, so they overlap well."""
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
             item.add_marker(pytest.mark.kafka)
         if "embedded" in fixtures:
             item.add_marker(pytest.mark.embedded)
+        if item.nodeid.startswith(SLOW) and not item.nodeid.startswith(QUICK):
+            item.add_marker(pytest.mark.slow)
     items.sort(key=lambda item: not {"kafka", "embedded"} & {mark.name for mark in item.iter_markers()})
 
 
