@@ -9,6 +9,7 @@ __all__ = ["until"]
 T = TypeVar("T")
 
 PAUSE_S: Final = 0.05
+LONGEST_PAUSE_S: Final = 1.0
 
 
 def until(predicate: Callable[[], T], deadline: float = 60.0, what: str = "") -> T:
@@ -18,9 +19,13 @@ def until(predicate: Callable[[], T], deadline: float = 60.0, what: str = "") ->
     """
     end = time.monotonic() + deadline
     while True:
+        began = time.monotonic()
         value = predicate()
         if value:
             return value
         if time.monotonic() >= end:
             raise AssertionError(f"not within {deadline:g} s: {what or getattr(predicate, '__name__', predicate)}")
-        time.sleep(PAUSE_S)
+
+        # A predicate that queries a lake or starts a command would otherwise take a core from what it waits for.
+        cost = time.monotonic() - began
+        time.sleep(min(max(PAUSE_S, 2 * cost), LONGEST_PAUSE_S))

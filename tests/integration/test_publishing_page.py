@@ -29,6 +29,8 @@ PROGRAMS: Final = {
     "publish.go": ("main.go", ["go mod init publish", "go get github.com/twmb/franz-go/pkg/kgo", "go run ."]),
 }
 """By example: the name that a user gives the file, and what to type to run it."""
+QUICK_BUILD: Final = {"GOFLAGS": "'-gcflags=all=-N -l -dwarf=false' -ldflags=-w", "GOGC": "400", "CGO_ENABLED": "0"}
+"""Go compiles its standard library first; without optimisation that takes 42 s of CPU time instead of 59."""
 FETCHES: Final = pytest.mark.skipif("CI" not in os.environ, reason="fetches packages: set CI=true")
 
 
@@ -111,7 +113,9 @@ def assert_publishes(name: str, bootstrap: str, directory: Path) -> None:
     (directory / file).write_text(program)
     for command in commands:
         arguments = command.replace("JARS", str(jars)).split()
-        ran = subprocess.run(arguments, cwd=directory, capture_output=True, text=True, check=False)
+        ran = subprocess.run(
+            arguments, cwd=directory, env=os.environ | QUICK_BUILD, capture_output=True, text=True, check=False
+        )
         assert ran.returncode == 0, ran.stderr
     [found] = map(event, read(bootstrap, topic, 1))
     assert (found["unit_id"], found["values"]) == ("conv_98271", {"latencyMs": 1840})
