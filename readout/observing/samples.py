@@ -33,9 +33,9 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if not has_value.any():
         return Sample(None, units, read, 0.0)
 
-    due_weight = weights.sum(where=is_due)
+    due_weights = _only(weights, is_due)
     weights, total = _only(weights, has_value), _only(total, has_value)
-    known = 1.0 if len(total) == units else float(weights.sum() / due_weight)
+    known = float(weights.sum() / due_weights.sum())
     may_be_negative = bool(total.min() < 0)
 
     if quantile is None:

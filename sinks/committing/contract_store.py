@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -43,13 +43,13 @@ class ContractStore:
     def keep(self, contract: Contract) -> None:
         """Store the text of a contract; durable on return."""
         if contract.version not in self._contracts:
-            self._storage.create_once(_text_name(contract.version), contract.text.encode())
+            self._storage.create_once(contract_name(contract.version), contract.text.encode())
             self._contracts[contract.version] = contract
 
     def load(self, version: str) -> Contract:
         """Return the contract with this version; raises what `stored_contract` raises."""
         if version not in self._contracts:
-            name = _text_name(version)
+            name = contract_name(version)
             contract = stored_contract(name, self._storage.read(name))
             if contract.version != version:
                 raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}")
@@ -112,6 +112,12 @@ def releases_of(storage: Storage, flag: str) -> list[Release]:
     return [release for release in parallel(partial(_read_release, storage), names) if release.flag_key == flag]
 
 
+def contract_name(version: str) -> str:
+    """Return the name of a contract's file in the lake."""
+    return f"{_TEXTS}/{version}.yaml"
+
+
+@lru_cache(maxsize=1_024)  # parsing takes 40 ms, and a server reads each version again for every readout
 def stored_contract(name: str, text: bytes) -> Contract:
     """Return the contract in a file of the lake.
 
@@ -123,10 +129,6 @@ def stored_contract(name: str, text: bytes) -> Contract:
         if hashlib.sha256(text).hexdigest().startswith(PurePosixPath(name).stem):
             raise LakeError(f"{error}; a later version of this software wrote it, upgrade this one") from error
         raise DamagedFile(f"{name} was changed after it was written; {WAY_OUT}") from error
-
-
-def _text_name(version: str) -> str:
-    return f"{_TEXTS}/{version}.yaml"
 
 
 def _read_release(storage: Storage, name: str) -> Release:

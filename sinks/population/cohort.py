@@ -169,8 +169,8 @@ class Cohort:
         for group, own in zip(self.groups, values, strict=True):
             # A guardrail that fires says nothing of the time in which it does not. One that reports "no" does.
             delivers = own.is_read & (own.total <= 0) if metric.reads == "guardrail" else own.is_read
-            units += minutes.count(group.entered_at[own.is_due])
-            rows += minutes.count(group.entered_at[own.is_due & delivers])
+            units += minutes.count(group.entered_at, own.is_due)
+            rows += minutes.count(group.entered_at, own.is_due & delivers)
 
         starts = minutes.starts[units > 0]
         runs = find_silences(units[units > 0], rows[units > 0])

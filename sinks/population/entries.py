@@ -37,6 +37,8 @@ class EntryQuery:
     attributes: Sequence[str] = ()
     by_unit: Collection[EventName] = ()
     """The events that may name no flag."""
+    events_since: int = 0
+    """Earlier events were deleted; their facts stand in for them."""
     with_ids: bool = False
     only: str | None = None
     """The ID of an assigned unit, to read no others."""
@@ -55,7 +57,8 @@ class Entries:
     def read(cls, connection: duckdb.DuckDBPyConnection, history: History, query: EntryQuery) -> Self:
         sources = _sources(history, query)
         # DuckDB cannot estimate the open events, and would build its hash tables from the larger side of a join.
-        connection.execute("SET disabled_optimizers = 'build_side_probe_side'")
+        # It would also share scans of the same files, which then read the columns of all.
+        connection.execute("SET disabled_optimizers = 'build_side_probe_side,common_subplan'")
         try:
             batches = connection.sql(_sql(history, query, sources)).to_arrow_reader(_BATCH)
             columns = _in_order(_collect(batches))
@@ -144,6 +147,8 @@ def _sql(history: History, query: EntryQuery, sources: Sequence[Source]) -> str:
         same_eligibility=[*_same_eligibility(history, query.attributes)],
         with_ids=query.with_ids or query.unit is not None,
         only=query.only,
+        variations=sorted({*contract.variations, *filter(None, traffic.variation.values)}),
+        events_since=query.events_since,
     )
 
 

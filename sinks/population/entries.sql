@@ -24,38 +24,50 @@ END
 
 {% set fact_is_excluded = "list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])" %}
 
+{% set since = "make_timestamptz(" ~ events_since ~ ")" %}
+{% set of_unit = "AND unit_id = " ~ only | literal if only else "" %}
+{% set is_offline = overlaps(offline, "event_time", "event_time") %}
+
+{# Subqueries rather than CTEs, which DuckDB would read once with the columns that any of their uses needs. #}
+{% set closed %}(FROM source.facts WHERE flag_key = {{ flag }} {{ of_unit }}) AS closed{% endset %}
+{% set records %}(FROM source.records WHERE flag_key = {{ flag }} AND dated_at >= {{ since }} {{ of_unit }}) AS records{% endset %}
+
+{# A number with one bit for each variation. #}
+{% macro bit_of(variation) -%}
+CASE {{ variation }} {% for name in variations %} WHEN {{ name | literal }} THEN {{ 2 ** (loop.index0 % 63) }}{% endfor %} ELSE 0 END::BIGINT
+{%- endmacro %}
+
 -- A row is an entry: a unit at its first exposure in one or more scopes, with what happened in its metric windows.
-WITH closed AS NOT MATERIALIZED (
-    -- A row is a fact.
-    SELECT *, window_start >= {{ metrics.events_since(flag_key) }} AS has_events
-    FROM source.facts
-    WHERE flag_key = {{ flag }} {% if only %} AND unit_id = {{ only | literal }}{% endif %}
-),
-records AS NOT MATERIALIZED (
-    -- A row is an event.
-    FROM source.records
-    WHERE flag_key = {{ flag }} AND dated_at >= {{ metrics.events_since(flag_key) }}
-        {% if only %} AND unit_id = {{ only | literal }}{% endif %}
-),
+WITH
 {% if uses_facts %}
 uncached AS MATERIALIZED (
     -- A row is the hash of a unit that one fact does not describe in full. Its entries are computed from its events.
-    SELECT hash(unit_id) AS unit_hash FROM closed GROUP BY ALL HAVING count(*) > 1
-    UNION ALL
-    SELECT hash(unit_id)
-    FROM closed
-    WHERE NOT has_events
+    SELECT hash(unit_id) AS unit_hash
+    FROM {{ closed }}
+    GROUP BY ALL
+    HAVING count(*) > 1 OR bool_or(
+        window_start < {{ since }}
         OR contract_version NOT IN ({{ same_eligibility | map("literal") | join(", ") or "''" }})
         OR {{ metrics.is_stale(events) }}
+        OR {{ overlaps(offline, "window_start", "window_end") }}
         {% if events.columns | selectattr("metric.per_call") | list %}
         OR outcomes > 1
         {% endif %}
-        OR (outcomes > 0 AND list_contains(flags, 'variation_mismatch'))
-        OR (exposures > 1 AND (failures > 0 OR len(list_filter(flags, lambda mark: mark <> 'wrong_state')) > 0))
-        OR (exposures > 1 AND {{ scopes_at("window_start") }} <> {{ scopes_at("last_exposure_at") }})
-        OR {{ overlaps(offline, "window_start", "window_end") }}
+        OR CASE
+            WHEN exposures > 1 THEN
+                failures > 0
+                OR flags NOT IN ([], ['wrong_state'])
+                OR {{ scopes_at("window_start") }} <> {{ scopes_at("last_exposure_at") }}
+            WHEN NOT clean THEN list_contains(flags, 'variation_mismatch')
+            ELSE false
+        END
+    )
     UNION ALL
-    SELECT hash(unit_id) FROM records WHERE window_start IS NULL OR cancelled
+    SELECT hash(unit_id) FROM source.open_events WHERE flag_key = {{ flag }}
+    UNION ALL
+    SELECT hash(unit_id) FROM source.unjoined_records WHERE flag_key = {{ flag }}
+    UNION ALL
+    SELECT hash(unit_id) FROM events WHERE flag_key = {{ flag }} AND cancelled
     UNION ALL
     SELECT hash(unit_id) {{ metrics.flagless_events(events) }}
 ),
@@ -80,7 +92,7 @@ exposures AS (
             {% endfor %},
             false
         ) AS is_excluded
-    FROM records
+    FROM {{ records }}
     WHERE kind = 'exposure' AND assignment_unit IS NOT NULL
     {% if has_old_events %}
     UNION ALL
@@ -88,8 +100,8 @@ exposures AS (
     SELECT
         unit_id, variation, event_time, copy, records.partition, map_entries(closed.attributes), records.model_route,
         records.prompt_version, records.retrieval_profile, fallback_used, failed IS TRUE, false, {{ fact_is_excluded }}
-    FROM records
-    JOIN closed USING (unit_id, variation, window_start)
+    FROM {{ records }}
+    JOIN {{ closed }} USING (unit_id, variation, window_start)
     WHERE kind = 'exposure' AND records.assignment_unit IS NULL
     {% endif %}
     UNION ALL
@@ -97,7 +109,7 @@ exposures AS (
     SELECT
         unit_id, variation, window_start, hash(window_start, variation, number), partition, map_entries(attributes),
         model_route, prompt_version, retrieval_profile, number < fallbacks, number < failures, false, {{ fact_is_excluded }}
-    FROM (SELECT *, unnest(range(exposures)) AS number FROM closed WHERE NOT has_events)
+    FROM (SELECT *, unnest(range(exposures)) AS number FROM {{ closed }} WHERE window_start < {{ since }})
 ),
 judged AS (
     -- A row is one of these outside an outage: whose it is, which scopes contain it, and which routes it ran.
@@ -125,13 +137,17 @@ judged AS (
     {% if uses_facts %}
     SEMI JOIN uncached ON hash(unit_id) = unit_hash
     {% endif %}
-    WHERE NOT {{ overlaps(offline, "event_time", "event_time") }}
+    WHERE NOT {{ is_offline }}
 ),
 calls AS MATERIALIZED (
     -- A row is a call, once however often it was sent. `opens` are the scopes in which it is the first of its unit.
     SELECT
         * EXCLUDE (owner, copy, scopes),
         owner AS unit_id,
+        hash(owner, event_time, variation, copy) AS number,
+        {% if events.unit %}
+        count(DISTINCT assigned_id) OVER (PARTITION BY owner)::INTEGER AS members,
+        {% endif %}
         scopes & ~coalesce(bit_or(scopes) OVER earlier, 0::UTINYINT) AS opens
     FROM judged
     WHERE owner IS NOT NULL
@@ -143,58 +159,60 @@ calls AS MATERIALIZED (
 openers AS (
     FROM calls WHERE opens > 0
 ),
-histories AS (
+histories AS MATERIALIZED (
     -- A row is an entry, with the calls in its longest window.
     SELECT
-        unit_id, entered_at, entry_variation AS variation,
-        list(DISTINCT variation) FILTER (age < {{ longest_window }}) AS variations,
-        count(*) FILTER (is_within)::INTEGER AS calls,
-        count(*) FILTER (is_within AND (failed OR cancelled))::INTEGER AS unanswered,
-        (max(age) FILTER (is_within) // 1000000)::INTEGER AS active_seconds,
+        number,
+        bit_or({{ bit_of("variation") }}) AS variations,
+        count_if(is_within)::INTEGER AS calls,
+        count_if(is_within AND (failed OR cancelled))::INTEGER AS unanswered,
+        (max(age) // 1000000)::INTEGER AS active_seconds,
         bool_or(is_within AND fallback_used) AS fallback,
         bool_or(is_within AND failed) AS failed,
         bool_or(is_within AND cancelled) AS cancelled,
         bool_or(is_within AND has_drifted) AS route_drift,
         bool_or(is_within AND variation <> entry_variation) AS crossover
         {% for route in routes %}
-        {% set number = loop.index0 %}
+        {% set route_number = loop.index0 %}
         {% for window in windows %}
-        , round(100 * avg(ran_{{ number }}::INTEGER) FILTER (age >= 0 AND age < {{ window }}))::UTINYINT AS ran_{{ number }}_{{ window }}
+        , avg(CASE WHEN is_within AND age < {{ window }} THEN 100 * ran_{{ route_number }}::INTEGER END)::UTINYINT AS ran_{{ route_number }}_{{ window }}
         {% endfor %}
         {% endfor %}
-        {% if events.unit %}
-        , count(DISTINCT assigned_id)::INTEGER AS members
-        {% endif %}
     FROM (
         SELECT
-            *, epoch_us(event_time) - epoch_us(entered_at) AS age, age >= 0 AND age < {{ longest_window }} AS is_within
+            calls.* REPLACE (openers.number AS number), openers.variation AS entry_variation,
+            epoch_us(calls.event_time) - epoch_us(openers.event_time) AS age, age >= 0 AS is_within
         FROM calls
-        JOIN (SELECT unit_id, event_time AS entered_at, variation AS entry_variation FROM openers) USING (unit_id)
+        JOIN openers USING (unit_id)
     )
-    GROUP BY unit_id, entered_at, entry_variation
+    WHERE age < {{ longest_window }}
+    GROUP BY number
 ),
 entered AS MATERIALIZED (
     SELECT
-        histories.*, opens AS scopes, partition {% if events.unit %}, assigned_id{% endif %}
+        histories.*, unit_id, event_time AS entered_at, variation, opens AS scopes, partition
+        {% if events.unit %}
+        , assigned_id, members
+        {% endif %}
         {% for name in attributes %}
         , attribute_{{ loop.index0 }}
         {% endfor %}
-    FROM histories
-    JOIN openers ON (openers.unit_id, event_time, openers.variation) = (histories.unit_id, entered_at, histories.variation)
+    FROM openers
+    JOIN histories USING (number)
 ),
-{{ metrics.measure(events, "entered", flag_key, overlaps(offline, "event_time", "event_time"), lists=true) }},
+{{ metrics.measure(events, "entered", "number", flag_key, since, "variations & " ~ bit_of("named") ~ " > 0", is_offline, lists=true) }},
 entries AS (
     SELECT
-        * EXCLUDE (has_outcome, has_mismatch),
+        * EXCLUDE (number, variations, has_outcome, has_mismatch),
         has_outcome IS TRUE AS answered,
         has_mismatch IS TRUE AS variation_mismatch
     FROM entered
-    LEFT JOIN {{ events.name }} USING (unit_id, variation, entered_at)
+    LEFT JOIN {{ events.name }} USING (number)
     {% if uses_facts %}
     UNION ALL BY NAME
     -- The fact of any other unit gives the same answer as its events.
     SELECT
-        unit_id, window_start AS entered_at, variation, [variation] AS variations, partition,
+        unit_id, window_start AS entered_at, variation, partition,
         {{ scopes_at("window_start") }} AS scopes,
         exposures::INTEGER AS calls,
         failures::INTEGER AS unanswered,
@@ -205,7 +223,7 @@ entries AS (
         fallbacks + failures = 0 AND {{ has_drifted }} AS route_drift,
         false AS crossover,
         outcomes > 0 AS answered,
-        list_contains(flags, 'variation_mismatch') AS variation_mismatch
+        false AS variation_mismatch
         {% for route in routes %}
         {% set number = loop.index0 %}
         {% for window in windows %}
@@ -223,16 +241,16 @@ entries AS (
         , {{ value }} AS {{ column.name }}
         {% endif %}
         {% endfor %}
-    FROM closed
+    FROM {{ closed }}
     ANTI JOIN uncached ON hash(unit_id) = unit_hash
-    WHERE scopes > 0 AND NOT {{ fact_is_excluded }}
+    WHERE clean OR NOT {{ fact_is_excluded }}
     {% endif %}
 )
 {% for source in sources[1:] %}
-, {{ metrics.measure(source, "entries", flag_key, overlaps(offline, "event_time", "event_time"), lists=true) }}
+, {{ metrics.measure(source, "entries", "unit_id, variation, entered_at", flag_key, since, is_left_out=is_offline, lists=true) }}
 {% endfor %}
 SELECT
-    entries.* EXCLUDE (variations {% if not with_ids %}, unit_id{% endif %}) REPLACE (
+    entries.* {% if not with_ids %}EXCLUDE (unit_id){% endif %} REPLACE (
         epoch_us(entered_at) AS entered_at
         {% for column in events.columns if not column.metric.per_call %}
         , {{ column.counted }} AS {{ column.name }}

@@ -14,7 +14,8 @@ import duckdb
 
 from contracts.errors import UnknownExperiment, UnknownFlag
 from contracts.flag_files import State
-from contracts.flags import Contract, load_contract, unit_kind
+from contracts.flags import Contract, unit_kind
+from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.formats.arrays import Booleans
 from sinks.population.traffic import ALWAYS, Span, Traffic
 
@@ -63,12 +64,12 @@ class History:
         Raises UnknownFlag or UnknownExperiment.
         """
         stored = connection.execute(
-            "SELECT text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
+            "SELECT contract_version, text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
         ).fetchall()
         if not stored:
             raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
 
-        contracts = [(load_contract(text, f"{flag_key}.yaml"), epoch) for text, epoch in stored]
+        contracts = [(stored_contract(contract_name(version), text.encode()), epoch) for version, text, epoch in stored]
         if newer is not None:
             contracts.append((newer, contracts[-1][1]))
 

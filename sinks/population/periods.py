@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import MINUTE
-from sinks.formats.arrays import Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_first
 from sinks.population.silences import find_silences
 
 _CLEAR_CHANGE: Final = 12.0
@@ -50,9 +50,13 @@ class Minutes:
         minutes = [times // MINUTE for times in entry_times]
         return cls(np.unique(np.concatenate([each[is_first(each)] for each in minutes])) * MINUTE)
 
-    def count(self, entry_times: Integers) -> Integers:
+    def count(self, entry_times: Integers, is_counted: Booleans | None = None) -> Integers:
         """Return how many of these ascending times are in each minute."""
-        return np.diff(np.searchsorted(entry_times, self.starts), append=len(entry_times))
+        first_rows = np.searchsorted(entry_times, self.starts)
+        counts = np.diff(first_rows, append=len(entry_times))
+        if is_counted is not None and not is_counted.all():
+            counts[counts > 0] = np.add.reduceat(is_counted, first_rows[counts > 0], dtype=np.int32)
+        return counts
 
 
 def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:

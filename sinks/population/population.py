@@ -73,6 +73,7 @@ class Population:
                 unit=unit,
                 attributes=self.attributes,
                 by_unit=self.horizon.by_unit,
+                events_since=max(self.horizon.events_since, self.horizon.facts_since),
                 with_ids=self.with_ids,
                 only=None if unit else self.only,
             )

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from contracts.aggregates import Aggregate
-from contracts.flags import Contract, Metric
+from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from sinks.warehouse.views import relation
 
 EventName = tuple[str, str]
@@ -50,7 +50,7 @@ class Source:
 
     @property
     def longest_window(self) -> int:
-        return max((column.metric.window_us for column in self.columns), default=0)
+        return max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
 
 
 def sources_of(

@@ -53,10 +53,11 @@ CASE WHEN {{ value }} IS NOT NULL THEN 1.0 END
 {#
 Defines the relation source.name, in which a row is an entry that has any reading, with the metrics of the source.
 
-`entries` has unit_id, variation, entered_at, and `variations`: those whose outcomes count. Rows whose event_time meets
-the condition `is_left_out` do not count. With `lists`, a metric with `aggregate: each` is the list of its readings.
+`entries` has unit_id, entered_at and the columns `key`. `is_exposed` says whether the entry's unit was exposed to the
+variation `named`; outcomes of other variations do not count. Neither do rows whose event_time `is_left_out`. Events
+before `since` were deleted. With `lists`, a metric with `aggregate: each` is the list of its readings.
 #}
-{% macro measure(source, entries, flag_key, is_left_out="false", lists=false) %}
+{% macro measure(source, entries, key, flag_key, since, is_exposed="true", is_left_out="false", lists=false) %}
 {{ source.name }}_rows AS (
     -- A row is an event or a row of a table, with its value for each metric that reads it.
     {% if source.table %}
@@ -68,7 +69,7 @@ the condition `is_left_out` do not count. With `lists`, a metric with `aggregate
     {% else %}
     SELECT
         unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, {{ UNIT_EVENT_KEY }} AS copy,
-        (epoch_us(record_time)::HUGEINT << 64) + "offset" AS arrival
+        (generation::BIGINT << 48) + "offset" AS arrival
         {% for column in source.columns %}
         , CASE WHEN {{ is_read(column) }} THEN {{ reading(column, '"values"[' ~ (column.metric.field or "") | literal ~ "]") }} END::DOUBLE AS {{ column.name }}
         {% endfor %}
@@ -76,12 +77,12 @@ the condition `is_left_out` do not count. With `lists`, a metric with `aggregate
     {% endif %}
     {% if not source.table and not source.unit %}
     UNION ALL
-    SELECT unit_id, variation, kind = 'outcome', event_time, copy, (epoch_us(event_time)::HUGEINT << 64) + coalesce(checksum, 0)
+    SELECT unit_id, variation, kind = 'outcome', event_time, copy, epoch_us(event_time) * 16 + coalesce(checksum & 15, 0)
         {% for column in source.columns %}
         , CASE WHEN {{ is_read(column) }} THEN {{ reading(column, 'source.value_of("values", ' ~ (column.metric.field or "") | literal ~ ")") }} END
         {% endfor %}
     FROM source.records
-    WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' AND dated_at >= {{ events_since(flag_key) }}
+    WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' AND dated_at >= {{ since }}
     UNION ALL
     -- A fact stands in for its deleted events.
     SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_start), 0
@@ -89,29 +90,38 @@ the condition `is_left_out` do not count. With `lists`, a metric with `aggregate
         , {{ fact_value(column) }}
         {% endfor %}
     FROM source.facts
-    WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ events_since(flag_key) }}
+    WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
     {% endif %}
 ),
-{{ source.name }}_readings AS (
-    -- A row is one of these in the window of an entry. An event that was sent again counts once.
+{{ source.name }}_matches AS (
+    -- A row is one of these in the window of an entry.
     SELECT
-        unit_id, variation, entered_at, event_time, is_outcome,
-        named IS NOT NULL AND NOT list_contains(variations, named) AS is_mismatched
+        {{ key }}, event_time, is_outcome, {% if not source.table %}copy, arrival,{% endif %}
+        epoch_us(event_time) - epoch_us(entered_at) AS age,
+        named IS NOT NULL AND NOT ({{ is_exposed }}) AS is_mismatched
         {% for column in source.columns %}
-        , CASE WHEN NOT is_mismatched AND epoch_us(event_time) - epoch_us(entered_at) < {{ column.metric.window_us }} THEN {{ column.name }} END AS {{ column.name }}
+        , CASE WHEN NOT is_mismatched AND age < {{ column.metric.window_us }} THEN {{ source.name }}_rows.{{ column.name }} END AS {{ column.name }}
         {% endfor %}
     FROM {{ source.name }}_rows
-    JOIN (SELECT unit_id, variation, entered_at, variations FROM {{ entries }}) USING (unit_id)
-    WHERE epoch_us(event_time) - epoch_us(entered_at) >= -{{ EARLINESS }}
-        AND epoch_us(event_time) - epoch_us(entered_at) < {{ source.longest_window or 86400000000 }}
-        AND NOT ({{ is_left_out }})
-    {% if not source.table %}
-    QUALIFY row_number() OVER (PARTITION BY unit_id, variation, entered_at, copy ORDER BY arrival) = 1
+    JOIN {{ entries }} USING (unit_id)
+    WHERE age >= -{{ EARLINESS }} AND age < {{ source.longest_window }} AND NOT ({{ is_left_out }})
+),
+{{ source.name }}_readings AS (
+    {% if source.table %}
+    FROM {{ source.name }}_matches
+    {% else %}
+    -- Of the copies of an event, the first counts.
+    SELECT {{ key }}
+        {% for name in ["event_time", "is_outcome", "is_mismatched"] + source.columns | map(attribute="name") | list %}
+        , arg_min_null({{ name }}, arrival) AS {{ name }}
+        {% endfor %}
+    FROM {{ source.name }}_matches
+    GROUP BY {{ key }}, copy
     {% endif %}
 ),
 {{ source.name }} AS (
     SELECT
-        unit_id, variation, entered_at, bool_or(is_outcome) AS has_outcome, bool_or(is_mismatched) AS has_mismatch
+        {{ key }}, bool_or(is_outcome) AS has_outcome, bool_or(is_mismatched) AS has_mismatch
         {% for column in source.columns %}
         {% if lists and column.metric.per_call %}
         , list({{ column.counted }}) FILTER ({{ column.name }} IS NOT NULL) AS {{ column.name }}
@@ -120,6 +130,6 @@ the condition `is_left_out` do not count. With `lists`, a metric with `aggregate
         {% endif %}
         {% endfor %}
     FROM {{ source.name }}_readings
-    GROUP BY unit_id, variation, entered_at
+    GROUP BY {{ key }}
 )
 {% endmacro %}

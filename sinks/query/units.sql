@@ -1,16 +1,18 @@
 {% import "query/metrics.sql" as metrics %}
 {% from "query/open_units.sql" import open_units %}
 {% set events = sources[0] %}
+{% set since = metrics.events_since(flag_key) %}
+{% set key = "unit_id, variation, entered_at" %}
 -- A row is a unit of the A/B test in an epoch, in the variation that it met first. Nothing that happens after the
 -- assignment removes a unit from it or moves it to another variation.
 WITH closed AS NOT MATERIALIZED (
     -- A row is a fact.
-    SELECT *, window_start >= {{ metrics.events_since(flag_key) }} AS has_events FROM facts WHERE flag_key = {{ flag_key | literal }}
+    SELECT *, window_start >= {{ since }} AS has_events FROM facts WHERE flag_key = {{ flag_key | literal }}
 ),
 late AS MATERIALIZED (
     -- A row is an event that missed its fact.
     FROM source.unjoined_records
-    WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ metrics.events_since(flag_key) }}
+    WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ since }}
 ),
 late_exposures AS (
     -- A row is an exposure that would have opened a window, had it come in time.
@@ -35,13 +37,13 @@ revised AS (
 ),
 uncached AS (
     -- A row is a window whose metrics are computed from events. All others have them in their fact.
-    SELECT unit_id, variation, window_start AS entered_at, [variation] AS variations FROM unclosed
+    SELECT unit_id, variation, window_start AS entered_at FROM unclosed
     UNION
-    SELECT unit_id, variation, window_start, [variation]
+    SELECT unit_id, variation, window_start
     FROM closed
     WHERE has_events AND ({{ metrics.is_stale(events) }} OR unit_id IN (FROM revised))
 ),
-{{ metrics.measure(events, "uncached", flag_key) }},
+{{ metrics.measure(events, "uncached", key, flag_key, since, is_exposed="named = variation") }},
 windows AS (
     -- A row is a metric window.
     SELECT
@@ -83,15 +85,15 @@ first_windows AS (
         FROM first_windows
         LEFT JOIN named USING (unit_id)
     )
-    SELECT epoch, assigned_id, other_id AS unit_id, variation, entered_at, [variation] AS variations
+    SELECT epoch, assigned_id, other_id AS unit_id, variation, entered_at
     FROM identified
     WHERE other_id IS NOT NULL
     QUALIFY row_number() OVER (PARTITION BY epoch, other_id ORDER BY entered_at, assigned_id) = 1
     {% else %}
-    SELECT epoch, unit_id AS assigned_id, unit_id, variation, entered_at, [variation] AS variations FROM first_windows
+    SELECT epoch, unit_id AS assigned_id, unit_id, variation, entered_at FROM first_windows
     {% endif %}
 ),
-{{ metrics.measure(source, source.name ~ "_entries", flag_key) }},
+{{ metrics.measure(source, source.name ~ "_entries", key, flag_key, since) }},
 {{ source.name }}_values AS (
     SELECT epoch, assigned_id AS unit_id, true AS is_in_{{ source.name }} {% for column in source.columns %}, {{ column.name }}{% endfor %}
 

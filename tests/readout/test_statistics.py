@@ -164,9 +164,12 @@ def test_weights_that_are_all_equal_change_nothing() -> None:
     assert weighted_quantile(values, np.full(500, 0.3), np.array(0.9)) == pytest.approx(np.quantile(values, 0.9))
 
 
-def test_a_weighted_quantile_equals_numpys() -> None:
-    values, weights = np.random.default_rng(1).lognormal(size=(2, 500))
-    quantiles = np.array([0, 0.5, 0.95, 1])
+@pytest.mark.parametrize("quantiles", [[0, 0.5, 0.95, 1], [0.94, 0.95], [0.5]])
+@pytest.mark.parametrize("count", [500, 200_000])
+def test_a_weighted_quantile_equals_numpys(count: int, quantiles: list[float]) -> None:
+    values, weights = np.random.default_rng(1).lognormal(size=(2, count))
+    quantiles = np.array(quantiles)
+    assert weighted_quantile(values, np.ones(count), quantiles) == pytest.approx(np.quantile(values, quantiles))
     expected = np.quantile(values, quantiles, weights=weights, method="inverted_cdf")
     assert weighted_quantile(values, weights, quantiles) == pytest.approx(expected)
 
