@@ -118,7 +118,7 @@ class Flag(_Block):
     type: Literal["json", "string", "boolean", "number"] = Field(
         description="What the flag returns: `json`, `string`, `boolean` or `number`."
     )
-    owner: Text | None = Field(None, description="Team that answers for the flag.")
+    owner: Text | None = Field(None, description="Team that owns the flag.")
     description: Text | None = Field(None, description="What the flag is for.")
     variations: Annotated[
         Annotated[dict[Name, VariationRoute], Field(min_length=1), Tag("[routes]")]
@@ -138,7 +138,7 @@ class StateEntry(_Block):
 
     state: State = Field(
         description="`offline`, `internal` (employees), `canary` (a few percent), `ab` (the test), `decision` or "
-        "`cleanup`. Only facts from `ab` compare the variations."
+        "`cleanup`. Only units of `ab` decide who wins."
     )
     from_: EventTime = Field(
         alias="from", description="When the state begins, with a time zone. List the states in order."
@@ -146,8 +146,8 @@ class StateEntry(_Block):
 
 
 _MARGIN: Final = (
-    "How much worse than `control` it may get: `10%` of control, or a number in the metric's own unit, such as `0.01` "
-    "for one point of a proportion. "
+    "The non-inferiority margin, by which it may be worse: `10%` of control, or a number in the metric's own unit, "
+    "such as `0.01` for one point of a proportion. "
 )
 
 
@@ -210,7 +210,7 @@ class MetricDefinition(_Block):
     goal: Goal = Field(description="Which direction is better: `increase` or `decrease`.")
     margin: MarginField | None = Field(
         None,
-        description=f"{_MARGIN}Without it, a guardrail metric may get worse by `10%`, if that is not shown to be harm.",
+        description=f"{_MARGIN}Without it, a guardrail metric may be `10%` worse, as long as no harm is shown.",
     )
 
 
@@ -259,11 +259,11 @@ RuleUnits = Annotated[
 
 
 class MetricRule(_Block):
-    """Roll back when a metric crosses a bound."""
+    """Roll back when a metric crosses a threshold."""
 
     metric: Name = Field(description="One of the experiment's metrics.")
-    above: float | None = Field(None, description="Upper bound. Give either `above` or `below`.")
-    below: float | None = Field(None, description="Lower bound.")
+    above: float | None = Field(None, description="Upper threshold. Give either `above` or `below`.")
+    below: float | None = Field(None, description="Lower threshold.")
     window: RuleWindow
     minimum_units: RuleUnits = 1
 
@@ -344,7 +344,10 @@ class Experiment(_Block):
     owner: Text | None = Field(None, description="Team or person that decides. Without it, the flag's owner.")
     description: Text | None = Field(None, description="What the experiment is about.")
     hypothesis: Text | None = Field(None, description="What you expect, and why.")
-    decision_date: Day | None = Field(None, description="Day of the decision, such as `2026-06-29`.")
+    decision_date: Day | None = Field(
+        None,
+        description="Day of the decision, such as `2026-06-29`. If it is fixed in advance, it gets a final analysis.",
+    )
     cleanup: Text | None = Field(None, description="What is removed after the decision.")
     states: tuple[StateEntry, ...] = Field((), description="When the experiment enters each state.")
     control: VariationName | None = Field(
@@ -352,15 +355,16 @@ class Experiment(_Block):
     )
     allocation: dict[Name, Share] | None = Field(
         None,
-        description="Planned share of units by variation, from 0 to 1. Another split means a broken assignment.",
+        description="Planned share of units by variation, from 0 to 1. Another is a sample ratio mismatch.",
     )
     minimum_units: UnitCount | None = Field(None, description="Units that each variation needs for a result.")
     minimum_days: Annotated[int, Field(ge=1, le=90)] | None = Field(
-        None, description="Days that the test runs before a variation is expanded: `7` for a whole week."
+        None,
+        description="Days of entry whose primary metric must be known before a variation is expanded: `7` for a week.",
     )
     attributes: tuple[Name, ...] | None = Field(
         None,
-        description="Attributes of exposures that facts keep, to compare segments. Without the list, facts keep all.",
+        description="Attributes that facts keep, for segments and a balance test. Without the list, facts keep all.",
     )
     metrics: dict[Name, AnyMetric] = Field(default_factory=dict, description="The metrics by name.")
     primary_metric: Name | None = Field(None, description="The metric that decides.")

@@ -41,6 +41,9 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
 _INTERNAL_UNITS: Final = 20
 _CANARY_TIME: Final = timedelta(days=1)
 
+_TIME_TO_REPAIR: Final = timedelta(days=7)
+"""How long a test that has ended waits for a source that has stopped."""
+
 _HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
 """What shows harm without a comparison."""
 
@@ -160,7 +163,7 @@ class _Case:
         if ending is None:
             return Advice("continue", reasons)
         if self._awaits_values():
-            text = f"{ending} The metric windows of its last units have not ended yet."
+            text = f"{ending} The values of its last units are still to come."
             return Advice("continue", [self.because("ended", text), *reasons])
         return Advice("keep_control", [self.because("ended", ending), *reasons])
 
@@ -225,10 +228,15 @@ class _Case:
         """Return whether units that have entered will still get values."""
         assessment = self.assessment
         last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
-        for row in self._deciding if last and not (assessment.primary and assessment.primary.is_final) else ():
+        if last is None or (
+            assessment.primary and assessment.primary.is_final and assessment.primary.verdict == "open"
+        ):
+            return False
+
+        for row in self._deciding:
             coverage = assessment.trial.metrics[row.name].coverage
-            is_due_soon = last and assessment.observed.as_of < last + timedelta(seconds=row.window) + NIGHTLY
-            if is_due_soon and (coverage.pending_units or coverage.has_tail):
+            overdue = assessment.observed.as_of - last - timedelta(seconds=row.window)
+            if (coverage.pending_units and overdue < NIGHTLY) or (coverage.has_tail and overdue < _TIME_TO_REPAIR):
                 return True
         return False
 

@@ -19,6 +19,7 @@ from readout.assessment import Assessment, to_second
 from readout.checks import check_rows, graded
 from readout.decision import PROPOSALS, QUESTIONS, advise, most_urgent, prove
 from readout.observed import Observed, ordered
+from readout.proofs.evidence import describe_gaps
 from readout.result import Decision, FullReadout, ProofRow, Readout, Routes, SignalRow, Step
 from sinks.population.cohort import Both
 
@@ -86,6 +87,7 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
     is_split = not any(objection.rule == "split" and objection.breaks for objection in objections)
     checks = [*check_rows(observed, is_split_as_declared=is_split)]
     steps = {
+        "notes": [*outline.notes, *dict.fromkeys(note for each in assessments for note in describe_gaps(each))],
         "next_step": next_step,
         "next_steps": {name: each.step for name, each in advice.items()},
         "proposal": PROPOSALS.get(next_step),

@@ -74,7 +74,7 @@ def headline(readout: Readout) -> str:
         return _HEADLINES[readout.next_step].format(listed(names), control=readout.control)
 
     if any(reason.rule == "ended" for reason in readout.reasons if readout.next_steps[reason.variation] == "continue"):
-        return "Wait for the last metric windows"
+        return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     ready = _until(readout)
     return f"{text} until about {ahead(ready, readout.as_of)}" if ready and ready != _NEVER else text

@@ -44,7 +44,7 @@ SLOW = (
 )
 """What `make quick` skips besides the tests with a broker: these build whole lakes, or start other programs."""
 
-QUICK = ("tests/readout/test_decision.py", "tests/readout/test_statistics.py")
+QUICK = tuple(f"tests/readout/test_{name}.py" for name in ("decision", "reasons", "statistics", "verdicts"))
 """Exceptions to `SLOW`."""
 
 hypothesis.settings.register_profile("dev", max_examples=50, deadline=None)

@@ -50,11 +50,9 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocatio
 
     The flag file and the flag service are never changed at the same instant.
     """
-    in_force = [
-        number
-        for number, allocation in enumerate(allocations)
-        if allocation.used and allocation.used.since < period.until and period.since < allocation.used.until
-    ] or [len(allocations) - 1]
+    used = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
+    not_over = [number for number, span in used.items() if span.until > period.since] or [len(allocations) - 1]
+    in_force = [number for number in not_over if number in used and used[number].since < period.until] or not_over[:1]
 
     for allocation in allocations[max(min(in_force) - 1, 0) : max(in_force) + 2]:
         shares = [allocation.shares.get(name, 0) for name in cohort.names]

@@ -10,7 +10,7 @@ import numpy as np
 from contracts.durations import DAY, HOUR
 from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime, to_microseconds
-from readout.observed import INCIDENTS, Calls, MetricSeen, Pair, Point, Segment, Trial, ordered
+from readout.observed import INCIDENTS, Calls, Coverage, MetricSeen, Pair, Point, Segment, Trial, ordered
 from readout.observing.samples import EVERY_UNIT, Rows, sample_of, share_of
 from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
@@ -80,7 +80,7 @@ class TrialReader:
         if metric.unit:
             seen = replace(seen, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
         if metric.role == "primary":
-            seen = replace(seen, days=_days_with_values(measure), final=self._final(measure, metric))
+            seen = replace(seen, days=_days_with_values(measure), final=self._final(measure, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
             seen = replace(seen, segments=[*self._segments(measure)])
         if metric.role != "other":
@@ -96,12 +96,14 @@ class TrialReader:
     def _declared(self, measure: "_Measure") -> Pair | None:
         return measure.without(self._undeclared).pair() if self._undeclared else None
 
-    def _final(self, measure: "_Measure", metric: Metric | Ratio) -> Pair | None:
-        """Return the units that entered by the decision date, once all their windows have ended."""
+    def _final(self, measure: "_Measure", metric: Metric | Ratio, coverage: Coverage) -> Pair | None:
+        """Return the units that entered by the decision date, once all their values have come."""
         horizon = self.population.horizon
         if self.final_at is None or self.population.phase != "ab":
             return None
         if min(horizon.complete_until(part) for part in metric.parts) < self.final_at + metric.window_us:
+            return None
+        if coverage.has_tail and to_microseconds(coverage.gaps[-1][0]) < self.final_at:
             return None
         return measure.without([*self._undeclared, Span(self.final_at, ALWAYS.until)]).pair()
 

@@ -48,6 +48,16 @@ def prove_evidence(assessment: Assessment) -> Proof:
     return Proof("evidence", _figure(assessment, rows), objections)
 
 
+def describe_gaps(assessment: Assessment) -> Iterator[str]:
+    """Say which units are left out of a metric because its source did not cover them."""
+    by_gaps: dict[str, list[str]] = {}
+    for name, seen in assessment.trial.metrics.items():
+        if gaps := [f"{moment(since)} to {moment(until)}" for since, until in seen.coverage.gaps]:
+            by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
+    for gaps_text, names in by_gaps.items():
+        yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
+
+
 def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
     """Return whether variations differ in refused records, beyond chance and by enough to matter."""
     rates = [count / of for count, of in zip(records, units, strict=True) if of]

@@ -174,7 +174,17 @@ class Cohort:
 
         starts = minutes.starts[units > 0]
         runs = find_silences(units[units > 0], rows[units > 0])
-        return [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
+        spans = [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
+
+        # A long window has rows on either side of missing days. It is unknown if they are over a quarter of it.
+        quarter = metric.window_us // 4
+        for days in self.horizon.missing_days.get(metric.name, ()) if len(starts) else ():
+            span = Span(days.since - 3 * quarter, days.until - quarter).within(
+                Span(int(starts[0]), int(starts[-1]) + MINUTE)
+            )
+            if days.length > quarter and span.length:
+                spans.append(span)
+        return _merged(spans)
 
 
 def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
@@ -184,6 +194,16 @@ def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
         return _per_call(is_due, column)
     is_read = ~np.isnan(column)
     return Values(is_due, is_read, column if metric.missing is None else np.where(is_read, column, metric.missing))
+
+
+def _merged(spans: Sequence[Span]) -> list[Span]:
+    merged: list[Span] = []
+    for span in sorted(spans):
+        if merged and span.since <= merged[-1].until:
+            merged[-1] = Span(merged[-1].since, max(merged[-1].until, span.until))
+        else:
+            merged.append(span)
+    return merged
 
 
 def _time_to_settle(metric: Metric) -> int:

@@ -137,6 +137,8 @@ class History:
         """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
         allocations: list[Allocation] = []
         for version in self.own_versions if self.contract.allocation else ():
+            if version.contract != self.contract and not _was_in_test(version):
+                continue
             shares, used = version.contract.allocation, version.used
             if allocations and allocations[-1].shares == shares:
                 used = _hull(allocations.pop().used, used)
@@ -214,6 +216,15 @@ def _newest(versions: Sequence[Version], experiment: str | None) -> Contract:
 
 def _is_other_experiment(one: Contract, other: Contract) -> bool:
     return one.experiment_key not in {None, other.experiment_key}
+
+
+def _was_in_test(version: Version) -> bool:
+    """Return whether a version was in force while its own states said `ab`; others may declare the split of a canary."""
+    contract, used = version.contract, version.used
+    if used is None or not contract.states:
+        return True
+    changes = [since for _, since in contract.states if used.since < since < used.until]
+    return any(contract.state_at(time) == "ab" for time in (used.since, *changes))
 
 
 def _read_under(traffic: Traffic, contracts: Collection[Contract]) -> Booleans:

@@ -1,17 +1,20 @@
 """How far the rows that metrics read are complete, and from when on they are still there."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
 import duckdb
 import numpy as np
 
+from contracts.durations import DAY
 from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 from sinks.population.history import History
-from sinks.population.traffic import ALWAYS
+from sinks.population.silences import find_silences
+from sinks.population.traffic import ALWAYS, Span
 from sinks.query.metrics import EventName, is_same_question, names_alone
+from sinks.query.sql_text import literal
 from sinks.warehouse.views import read_tables, relation
 
 _PARTITIONS: Final = """
@@ -25,6 +28,8 @@ _PARTITIONS: Final = """
     FROM manifests
     FULL JOIN closed USING (partition)
 """
+
+_WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +47,8 @@ class Horizon:
     """Older events and facts were deleted because of their age."""
     by_unit: Collection[EventName]
     """The events that have come without a flag."""
+    missing_days: Mapping[str, Sequence[Span]]
+    """By metric: days without any row from a table, or from a system that does not know the flag."""
 
     @classmethod
     def read(cls, connection: duckdb.DuckDBPyConnection, history: History) -> Self:
@@ -56,7 +63,14 @@ class Horizon:
             [flag_key],
         ).fetchall()
         by_unit = {*connection.sql(names_alone("unit_events")).fetchall()}
-        return cls(_complete_until(connection, history), by_table, unread, events_since or 0, facts_since or 0, by_unit)
+        missing_days = {
+            metric.name: _find_missing_days(connection, metric, history)
+            for metric in history.contract.all_metrics
+            if isinstance(metric, Metric) and metric.window_us > DAY
+            if metric.table or (metric.reads == "outcome" and (metric.reads, metric.event) in by_unit)
+        }
+        complete_until = _complete_until(connection, history)
+        return cls(complete_until, by_table, unread, events_since or 0, facts_since or 0, by_unit, missing_days)
 
     def known_until(self, metric: Metric, partitions: Integers) -> Integers | int:
         """Return up to when a metric's rows are complete for units in these partitions."""
@@ -98,6 +112,21 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> 
     if outages and outages[-1].until == ALWAYS.until:
         return np.minimum(until, outages[-1].since)
     return until
+
+
+def _find_missing_days(connection: duckdb.DuckDBPyConnection, metric: Metric, history: History) -> list[Span]:
+    """Return the days with traffic but without rows, of a source that has rows on most. Weekends may have none."""
+    source = relation(metric) if metric.table else f"(FROM unit_events WHERE event = {literal(metric.event)})"
+    by_day = dict(connection.sql(f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {source} GROUP BY 1").fetchall())  # noqa: S608 - escaped
+
+    days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
+    calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
+    rows = np.array([by_day.get(day, 0) for day in days.tolist()], np.int64)
+    if 2 * np.count_nonzero(rows) <= len(rows):
+        return []
+
+    runs = [days[run].tolist() for run in find_silences(calls, rows) if run.start > 0]
+    return [Span(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
 
 
 def _newest_row(connection: duckdb.DuckDBPyConnection, metric: Metric) -> int:

@@ -80,6 +80,14 @@ def test_a_test_that_has_ended_waits_only_for_open_windows():
     assert steps(replace(pending, as_of=pending.as_of + timedelta(days=3))) == ("keep_control", None)
 
 
+@pytest.mark.parametrize(("days", "step"), [(3, "continue"), (9, "keep_control")])
+def test_a_test_that_has_ended_waits_a_week_for_a_source_that_has_stopped(days, step):
+    observed = in_state("decision", BETTER)
+    stopped = Coverage(gaps=[(BEGIN + timedelta(days=7), observed.last)], has_tail=True)
+    later = replace(observed, as_of=observed.as_of + timedelta(days=days))
+    assert readout(with_metric(later, "solved", coverage=stopped)).next_step == step
+
+
 @pytest.mark.parametrize(
     ("candidate", "margins", "proposal", "reasons"),
     [

@@ -115,6 +115,19 @@ def test_a_missing_row_is_a_zero_only_while_its_source_delivers(tmp_path, delive
     assert text in said(result)
 
 
+@pytest.mark.parametrize(("missing", "is_left_out"), [({8, 9, 10}, True), ({5, 6}, False)], ids=["days", "a weekend"])
+def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, is_left_out):
+    play = guarded(tmp_path, refunded=REFUNDED | {"window": "5d"})
+    for day, unit, variation, rate in better(play, days=19, count=2_400):
+        play.call(day, unit, variation, rate)
+        refunded = day + play.rng.uniform(0, 5)
+        if refunded < 19 and int(refunded) not in missing and play.rng.random() < 0.5:
+            play.send("outcomes", refunded, unit, None, event="refund")
+    result = play.read()
+    assert bool(row(result, "refunded").uncovered_units) == is_left_out
+    assert ("refunded of units from 12 June 06:00 to 17 June 18:00 UTC" in said(result)) == is_left_out
+
+
 @pytest.mark.parametrize(("rows", "proposal"), [(0, "expand"), (3, "expand"), (200, "continue")])
 def test_rare_is_not_absent_but_many_rows_that_join_nothing_are(tmp_path, rows, proposal):
     play = guarded(tmp_path, refunded=REFUNDED)

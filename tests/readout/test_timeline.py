@@ -52,6 +52,16 @@ def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days,
     assert status(result, "assignment") == assignment
 
 
+def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_path):
+    play = Play(tmp_path, states=[("internal", 0)], allocation=split(1))
+    play.traffic(0, 2, 1_000, split(0.2))
+    play.edit(states=[("canary", 0)], allocation=split(0.05))
+    play.traffic(2, 3, 500, split(0.2))
+    play.edit(states=[("ab", 0)], allocation=split(0.2))
+    play.traffic(3, 4, 500, split(0.2))
+    assert status(play.read(), "assignment") == "shown"
+
+
 def test_a_candidate_without_any_exposure_is_a_sample_ratio_mismatch(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 1, 300, {"control": 1})
