@@ -79,6 +79,15 @@ def test_rows_count_once_in_any_order_format_and_overlap(user):
     assert dict(user.query("SELECT unit_id, cost FROM units_calls")) == first_costs + second_costs
 
 
+def test_a_second_file_may_be_older_than_the_first(user):
+    newer, newer_costs = calls(100, day=19)
+    older, older_costs = calls(100, day=7)
+    user.imports("calls.csv", HEADER, *newer)
+    user.imports("older.csv", HEADER, *older)
+    assert user.imports("older.csv").events == 0
+    assert dict(user.query("SELECT unit_id, cost FROM units_calls")) == newer_costs + older_costs
+
+
 def test_bad_rows_are_reported_by_line_and_the_others_count(user):
     good = ["a,2026-06-07,control,2", "b,2026-06-07,new,"]
     bad = {
