@@ -63,7 +63,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: web}
           securityContext: *restricted
-          resources: # see benchmarks/README.md: a worker uses one core, and took 1.4 GB in a backlog
+          resources: # a worker uses one core, and up to 1.4 GB in a backlog with segment rules
             requests: {cpu: "1", memory: 3Gi, ephemeral-storage: 8Gi}
             limits: {memory: 3Gi}
           volumeMounts:
