@@ -1,4 +1,4 @@
-"""The demo: an A/B test with planted faults, through the real worker, compared with what was planted.
+"""The demo: a release with planted faults, through the real worker, compared with what was planted.
 
 It brings its own broker and directory, ignores `EVIDENCE_*` in the environment, and leaves the lake to be queried.
 """
@@ -21,22 +21,28 @@ from typing import Final
 from rich.console import Console
 
 from contracts.columns import KINDS
+from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
+from contracts.times import to_datetime
 from operations.demo.broker import broker_program, embedded_broker
 from operations.demo.planted import Planted, Traffic, generate
 from operations.demo.publish import publish
-from operations.demo.traffic import RESOLVED
+from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
+from operations.demo.traffic import RESOLVED, Message
 from pipeline.read import topics
 from pipeline.settings import PREFIX, Settings
+from sinks.committing.contract_store import ContractStore, Release
 from sinks.query.flag_views import view_name
 from sinks.query.sql_text import quoted
+from sinks.storage import LocalStorage
 from sinks.views import connect
 
 EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 
 _PARTITIONS: Final = 4
-_SEED: Final = 28  # its shares are close to the true ones, see tests/operations/demo/test_planted.py
+_SEED: Final = 15  # its shares are close to the true ones, see tests/operations/demo/test_planted.py
+_UNBATCHED: Final = 100  # the last messages of a topic; enough for each partition to get one
 _WORKER_S: Final = 120
 _AB_SINCE: Final = 4  # days before today that the test began
 _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
@@ -100,6 +106,17 @@ class DemoReport:
         return sum(len({*found.items()} ^ {*planted.items()}) for found, planted in pairs)
 
 
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """A version of the flag file, and the messages that a worker reads under it."""
+
+    contract: Contract
+    edited_at: int | None
+    """None if the flag file is that of the part before."""
+    messages: Sequence[Message]
+    worker_options: Sequence[str] = ()
+
+
 def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     """Run the demo, print its report, and return it.
 
@@ -115,14 +132,14 @@ def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
         raise EvidenceError(f"{home} exists; name a new directory for the demo") from None
     except OSError as error:
         raise EvidenceError(f"cannot create {home}: {error.strerror}; name another directory") from None
-    file = home / "flags" / EXAMPLE.name
-    file.parent.mkdir()
-    text = contract_for(EXAMPLE.read_text(encoding="utf-8"), datetime.fromtimestamp(now, UTC).date())
-    file.write_text(text, encoding="utf-8")
-    contract = load_contract(text, str(file))
+    (home / "flags").mkdir()
+
+    now_us = int(now // 60) * MINUTE  # states begin at whole minutes
+    contract = _flag_file(home, now_us, TEST.share)
     rng = random.Random(_SEED)  # noqa: S311  # synthetic traffic
-    traffic = generate(rng, int(now * 1_000) * 1_000, contract, events=events, partitions=_PARTITIONS)
-    _process(home, contract, traffic)
+    traffic = generate(rng, now_us, contract, events=events, partitions=_PARTITIONS)
+    _process(home, _parts(home, now_us, traffic))
+
     if home.parent == Path("build"):
         with suppress(OSError):  # a directory that somebody named so
             (home.parent / "demo").unlink(missing_ok=True)
@@ -142,6 +159,26 @@ def contract_for(example: str, today: date) -> str:
     return _DATE.sub(lambda match: (date.fromisoformat(match[1]) + shift).isoformat(), example)
 
 
+def _parts(home: Path, now_us: int, traffic: Traffic) -> list[_Part]:
+    """Divide the traffic at the ramp, where the flag file is edited, and before the records that must be late."""
+    at_start = _flag_file(home, now_us, TEST.share)
+    ramped = _flag_file(home, now_us, RAMP.share)
+    ramp = RAMP.start(now_us)
+    before = [message for message in traffic.first if message.timestamp_ms * 1_000 < ramp]
+    after = [message for message in traffic.first if message.timestamp_ms * 1_000 >= ramp]
+    return [
+        _Part(at_start, INTERNAL.start(now_us), before),
+        _Part(ramped, ramp, after),
+        _Part(ramped, None, traffic.second, ("--close-windows",)),  # this option skips the rollback rules
+    ]
+
+
+def _flag_file(home: Path, now_us: int, share: float) -> Contract:
+    """Return the demo's flag file with this allocation for the candidate."""
+    text = contract_for(EXAMPLE.read_text(encoding="utf-8"), to_datetime(now_us).date())
+    return load_contract(with_ramp(text, now_us, share), str(home / "flags" / EXAMPLE.name))
+
+
 def _decide(home: Path, flag_key: str, now: datetime) -> None:
     """Print the readout of the test, and write it as a page."""
     from readout.lake import observe  # noqa: PLC0415
@@ -158,8 +195,8 @@ def _decide(home: Path, flag_key: str, now: datetime) -> None:
     console.print(f"\nThe same as a page: {file}", soft_wrap=True)
 
 
-def _process(home: Path, contract: Contract, traffic: Traffic) -> None:
-    """Publish the traffic in two parts, and run a worker on each."""
+def _process(home: Path, parts: Sequence[_Part]) -> None:
+    """For each part, edit the flag file, publish the messages, and run a worker."""
     with ExitStack() as running:
         with _step("start a Kafka broker"):
             bootstrap = running.enter_context(embedded_broker(home / "broker.log"))
@@ -168,16 +205,46 @@ def _process(home: Path, contract: Contract, traffic: Traffic) -> None:
             lake=home / "lake",
             flags=home / "flags",
         )
-        topics.create_topics(settings, [contract], _PARTITIONS, 1)
-        # One record a batch: the embedded broker returns the last batch's first offset as the end of a partition. With
-        # a short queue, no record waits so long on a slow machine that it counts as lost.
-        kafka = {**settings.librdkafka(), "batch.num.messages": 1, "queue.buffering.max.messages": 100}
-        names: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
-        for part, messages, flags in (1, traffic.first, ()), (2, traffic.second, ("--close-windows",)):
-            with _step(f"publish part {part}: {len(messages):,} events"):
-                publish(kafka, names, messages)
-            with _step(f"run the worker on part {part}"):
-                _work(settings, f"demo-{part}", home / f"worker-{part}.log", flags)
+        topics.create_topics(settings, [parts[0].contract], _PARTITIONS, 1)
+        for number, part in enumerate(parts, 1):
+            if part.edited_at is not None:
+                _edit_flag_file(home / "lake", part.contract, part.edited_at)
+            with _step(f"publish part {number}: {len(part.messages):,} events"):
+                _publish(settings, part.messages)
+            with _step(f"run the worker on part {number}"):
+                _work(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
+
+
+def _edit_flag_file(lake: Path, contract: Contract, edited_at: int) -> None:
+    """Write the flag file, and record the edit as a worker would have at that time.
+
+    A worker dates a new version by its own clock, so the readout would show both edits as made after the test.
+    """
+    Path(contract.file).write_text(contract.text, encoding="utf-8")
+    store = ContractStore(LocalStorage(lake))
+    store.keep(contract)
+    store.release(
+        Release(contract.flag_key, contract.version, edited_at, f"demo:{contract.file}"), len(store.releases())
+    )
+
+
+def _publish(settings: Settings, messages: Sequence[Message]) -> None:
+    """Publish the messages so that each partition ends with a batch of one record.
+
+    The embedded broker returns the last batch's first offset as the end of a partition.
+    """
+    batched: list[Message] = []
+    unbatched: list[Message] = []
+    for kind in KINDS:
+        of_kind = [message for message in messages if message.kind == kind]
+        batched += of_kind[:-_UNBATCHED]
+        unbatched += of_kind[-_UNBATCHED:]
+
+    names: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
+    # With a short queue, no record waits so long on a slow machine that it counts as lost.
+    kafka = {**settings.librdkafka(), "queue.buffering.max.messages": 1_000}
+    publish(kafka, names, batched)
+    publish(kafka | {"batch.num.messages": 1}, names, unbatched)
 
 
 def _work(settings: Settings, group: str, log: Path, flags: Sequence[str]) -> None:
@@ -250,7 +317,9 @@ def render(report: DemoReport, lake: Path) -> None:
 
     planted, variations = report.planted, ("control", "candidate")
     console.print(
-        f"{planted.records.total():,} records of an A/B test, many of them faulty, went through Kafka and a worker.\n"
+        f"{planted.records.total():,} records of a release, many of them faulty, went through Kafka and a worker: "
+        f"employees,\na canary of {CANARY.share:.0%}, then an A/B test that ramped from {TEST.share:.0%} to "
+        f"{RAMP.share:.0%}.\n"
     )
     line("Resolved conversations", variations, style="bold")
     line("  true share", (f"{RESOLVED[name]:.1%}" for name in variations))

@@ -1,4 +1,4 @@
-"""Synthetic traffic of an A/B test, and the expected fate of every record in it.
+"""Synthetic traffic of a release, and the expected fate of every record in it.
 
 The traffic consists of stories: each sends the events of one unit and names their fates. So the expected result is
 known by construction, not computed with the rules that it tests. The same arguments give the same bytes.
@@ -19,12 +19,12 @@ from contracts.fates import UNJOINED_REASONS
 from contracts.flags import Contract
 from contracts.placement import crc32_partition, murmur2_partition
 from contracts.times import format_time
+from operations.demo.ramp import CANARY, INTERNAL, share_at
 from operations.demo.traffic import ANY_PARTITION, WORSE, Bodies, Message, encode
 
 ARTICLE_UNIT: Final = "conv_98271"
 
 _SECOND: Final = 1_000_000
-_SPAN: Final = 3 * DAY  # most windows close by event time alone
 _SECOND_PART: Final = 6 * HOUR  # the last hours arrive with the second part
 _LONGEST: Final = 5 * HOUR  # a conversation and its outcome take less
 _JITTER: Final = 30 * _SECOND
@@ -55,7 +55,7 @@ class Traffic:
 def generate(
     rng: random.Random, now_us: int, contract: Contract, *, events: int = 20_000, partitions: int = 6
 ) -> Traffic:
-    """Return about `events` messages of the three days before `now_us`, for topics of `partitions` partitions.
+    """Return about `events` messages of the four days before `now_us`, for topics of `partitions` partitions.
 
     `contract` is the example flag: variations `control` and `candidate`, one outcome event, windows of 24 h.
     """
@@ -95,8 +95,10 @@ class _Script:
     def __init__(self, rng: random.Random, now_us: int, contract: Contract, partitions: int) -> None:
         self.rng = rng
         self.bodies = Bodies(rng, contract, WORSE)
-        self.begin, self.end = now_us - _SPAN, now_us - 2 * MINUTE
+        self.now = now_us
+        self.begin = CANARY.start(now_us)  # only employees come earlier
         self.second_part = now_us - _SECOND_PART
+        self.end = now_us - 2 * MINUTE
         self.partitions = partitions
         self.sent: list[_Sent] = []
         self.talks: dict[str, _Talk] = {}  # the first one of each unit
@@ -111,8 +113,9 @@ class _Script:
                 self._units.add(unit)
                 return unit
 
-    def variation(self) -> str:
-        return self.rng.choice(("control", "candidate"))
+    def variation(self, at: int) -> str:
+        """Return the variation of a unit that first comes at this time."""
+        return "candidate" if self.rng.random() < share_at(at, self.now) else "control"
 
     def between(self, start: int, end: int) -> int:
         return self.rng.randrange(start, end) // 1_000 * 1_000
@@ -129,7 +132,7 @@ class _Script:
     def talk(self, *marks: str, latest: int | None = None, any_unit: bool = False, **changes: object) -> _Talk:
         """Send the exposures of a new unit, the first with `changes`, and expect a fact with these marks."""
         start = self.between(self.begin, self.end - _LONGEST if latest is None else latest)
-        return self.expose(_Talk(self.unit(any_unit=any_unit), self.variation(), start), *marks, **changes)
+        return self.expose(_Talk(self.unit(any_unit=any_unit), self.variation(start), start), *marks, **changes)
 
     def expose(self, talk: _Talk, *marks: str, **changes: object) -> _Talk:
         """Send exposures from this time on, like `talk`."""
@@ -172,7 +175,7 @@ class _Script:
     def lone_exposure(self, fate: str, **changes: object) -> None:
         """Send an exposure of a unit that has no other event."""
         unit, at = self.unit(), self.between(self.begin, self.end)
-        self.send("exposure", unit, self.bodies.exposure(unit, self.variation(), at) | changes, at, fate)
+        self.send("exposure", unit, self.bodies.exposure(unit, self.variation(at), at) | changes, at, fate)
 
     def send(  # noqa: PLR0913  # one argument a column of the message
         self,
@@ -228,6 +231,11 @@ def _tickets(script: _Script) -> None:
             script.send("outcome", talk.unit, reopened, at, "by_unit")
 
 
+def _employee(script: _Script) -> None:
+    at = script.between(INTERNAL.start(script.now), script.begin - _LONGEST)
+    script.finish(script.expose(_Talk(script.unit(), script.variation(at), at)))
+
+
 def _returning(script: _Script) -> None:
     talk = script.talk(latest=script.end - 2 * DAY)
     script.finish(talk)
@@ -278,8 +286,8 @@ def _duplicate(script: _Script) -> None:
 
 
 def _no_exposure(script: _Script) -> None:
-    talk = _Talk(script.unit(), script.variation(), script.between(script.begin, script.end - _LONGEST))
-    script.outcome(talk, "no_exposure", at=talk.at)
+    at = script.between(script.begin, script.end - _LONGEST)
+    script.outcome(_Talk(script.unit(), script.variation(at), at), "no_exposure", at=at)
 
 
 def _outside_window(script: _Script) -> None:
@@ -295,7 +303,7 @@ def _misplaced(script: _Script) -> None:
             break
     # Recent enough for the first close not to decide it.
     start = script.between(script.second_part - 20 * HOUR, script.second_part - _LONGEST)
-    script.outcome(script.expose(_Talk(unit, script.variation(), start)), "rerouted", partition=wrong)
+    script.outcome(script.expose(_Talk(unit, script.variation(start), start)), "rerouted", partition=wrong)
 
 
 def _other(variation: str) -> str:
@@ -306,6 +314,8 @@ _INVALID: Final = ({"unitId": ""}, {"timestamp": "2026-06-07T10:15:30"}, {"event
 _EXCLUDED: Final = ["paid_support_chat", "incident_accounts"]
 
 STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
+    # An employee tries the candidate before the canary.
+    (0.004, _employee),
     # A user comes back after a day, which opens a second window.
     (0.006, _returning),
     # A producer dies while it writes: half an outcome.

@@ -20,6 +20,7 @@ from contracts.placement import murmur2_partition
 from contracts.records import Record
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import ARTICLE_UNIT, Planted, Traffic, generate
+from operations.demo.ramp import STAGES, Stage
 from operations.demo.traffic import ANY_PARTITION, RESOLVED, Message
 from pipeline.decode.decoder import Decoder
 
@@ -40,7 +41,7 @@ def contract() -> Contract:
 
 @pytest.fixture(scope="module")
 def traffic(contract: Contract) -> Traffic:
-    return generate(rng(7), NOW, contract, events=20_000, partitions=PARTITIONS)
+    return generate(rng(15), NOW, contract, events=20_000, partitions=PARTITIONS)
 
 
 def partition_of(message: Message) -> int:
@@ -227,6 +228,13 @@ def test_the_candidate_is_worse_as_assigned_and_better_on_clean_units(traffic: T
     assert assigned == pytest.approx(RESOLVED, abs=0.02)
     assert assigned["control"] > assigned["candidate"]
     assert clean["control"] < clean["candidate"]
+
+
+@pytest.mark.parametrize("stage", STAGES, ids=lambda stage: f"{stage.state} at {stage.share}")
+def test_each_stage_has_its_share_of_the_candidate(traffic: Traffic, stage: Stage) -> None:
+    first_hours = range(stage.start(NOW) // 1_000, (stage.start(NOW) + 12 * HOUR) // 1_000)
+    exposures = [m for m in (*traffic.first, *traffic.second) if m.kind == "exposure" and m.timestamp_ms in first_hours]
+    assert mean(b'"candidate"' in (m.value or b"") for m in exposures) == pytest.approx(stage.share, abs=0.03)
 
 
 def test_decode_refuses_what_was_planted_and_nothing_else(contract: Contract, traffic: Traffic) -> None:
