@@ -21,7 +21,7 @@ def demo(
     home: Annotated[Path | None, typer.Option(help="A new directory for the results; default: build/demo-….")] = None,
     events: Annotated[int, typer.Option(min=2_000, help="Approximate number of events to publish.")] = 20_000,
 ) -> None:
-    """Publish an A/B test with injected faults to an embedded broker, run the worker, and check the result."""
+    """Publish a release with injected faults to an embedded broker, run the worker, and check the result."""
     if run_demo(home, events=events).wrong:
         raise typer.Exit(Exit.WRONG)
 

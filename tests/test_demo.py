@@ -13,6 +13,7 @@ from obstore.store import from_url
 
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for, run_demo
+from operations.demo.ramp import RAMP, STAGES, TEST
 from operations.demo.traffic import RESOLVED
 from readout.lake import observe
 from readout.readout import readout
@@ -103,7 +104,7 @@ def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.Monke
     assert any("image/png" in output.get("data", {}) for output in shown)
 
 
-def test_a_ratio_metric_in_growthbook_is_the_value_in_the_readout(demo: tuple[Terminal, str]) -> None:
+def test_a_ratio_metric_in_growthbook_is_the_unweighted_mean_of_the_units(demo: tuple[Terminal, str]) -> None:
     """DuckDB has other names for some functions of Trino."""
     terminal, _ = demo
     names = {"arrays_overlap": "list_has_any", "ARRAY[": "[", "element_at(metrics, 'resolved')": "metrics['resolved']"}
@@ -115,7 +116,8 @@ def test_a_ratio_metric_in_growthbook_is_the_value_in_the_readout(demo: tuple[Te
         connection.execute(view)
         ratio = "SELECT variation_id, count(*), sum(resolved) / count(resolved)"
         found = connection.sql(f"{ratio} FROM ({assignment}) LEFT JOIN ({metric}) USING (unit_id) GROUP BY ALL")
-        units = "SELECT variation, count(*), avg(resolved) FROM units_support_answer_model_route GROUP BY ALL"
+        first = "DISTINCT ON (unit_id) * FROM units_support_answer_model_route ORDER BY window_start"  # of both epochs
+        units = f"SELECT variation, count(*), avg(resolved) FROM (SELECT {first}) GROUP BY ALL"  # noqa: S608
         assert sorted(found.fetchall()) == [
             (*row, pytest.approx(resolved)) for *row, resolved in sorted(connection.sql(units).fetchall())
         ]
@@ -155,6 +157,18 @@ def test_the_interval_of_the_readout_contains_the_planted_difference(demo: tuple
     assert [check.name for check in found.checks if not check.ok] == ["fallback"]
     [page] = re.findall("The same as a page: (.+)", output.replace("\n", ""))
     assert "<h1>" in (terminal.directory / page).read_text()
+
+
+def test_the_lake_has_the_whole_release(demo: tuple[Terminal, str]) -> None:
+    terminal, _ = demo
+    with closing(connect(terminal.directory / "lake")) as connection:
+        share = "avg((variation = 'candidate')::INT)"
+        stages = connection.sql("FROM facts").aggregate(f"state, {share}, min(window_start) AS start", "state, epoch")
+        periods = connection.sql("FROM comparison_support_answer_model_route").aggregate(f"period, {share}")
+        assert [row[:2] for row in stages.order("start").fetchall()] == [
+            (stage.state, pytest.approx(stage.share, abs=0.03)) for stage in STAGES
+        ]
+        assert dict(periods.fetchall()) == pytest.approx({1: TEST.share, 2: RAMP.share}, abs=0.03)
 
 
 def test_the_query_that_the_demo_prints_works(demo: tuple[Terminal, str]) -> None:

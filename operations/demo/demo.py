@@ -78,16 +78,14 @@ _RECORDS: Final = """\
 SELECT fate, coalesce(reason, kind), count(*)
 FROM account_offsets JOIN topics USING (topic, partition)
 GROUP BY ALL"""
-_RESOLVED: Final = """\
-SELECT
-    variation,
-    avg(resolved),
-    avg(resolved) FILTER (NOT (fallback OR failed OR route_drift OR crossover OR variation_mismatch))
+_AS_ASSIGNED: Final = "SELECT variation, weighted_avg(resolved, weight) FROM {view} GROUP BY variation"
+_CLEAN: Final = """\
+SELECT variation, avg(resolved)
 FROM {view}
+WHERE NOT (fallback OR failed OR route_drift OR crossover OR variation_mismatch)
 GROUP BY variation"""
 
-
-_QUERY: Final = "SELECT variation, avg(resolved) FROM units_support_answer_model_route GROUP BY variation"
+_QUERY: Final = _AS_ASSIGNED.format(view="comparison_support_answer_model_route")
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,9 +295,12 @@ def compared_with_planted(lake: Path, flag_key: str, planted: Planted) -> DemoRe
         def counted(query: str) -> Counter[tuple[str, str]]:
             return Counter({(one, other): count for one, other, count in connection.sql(query).fetchall()})
 
-        view = quoted(view_name("units", flag_key))
-        shares = connection.sql(_RESOLVED.format(view=view)).fetchall()
-        resolved = {variation: (every, clean) for variation, every, clean in shares}
+        def shares(query: str, view: str) -> dict[str, float]:
+            return dict(connection.sql(query.format(view=quoted(view_name(view, flag_key)))).fetchall())
+
+        as_assigned = shares(_AS_ASSIGNED, "comparison")
+        clean = shares(_CLEAN, "units")
+        resolved = {variation: (share, clean[variation]) for variation, share in as_assigned.items()}
         return DemoReport(planted, Planted(counted(_FACTS), counted(_RECORDS)), resolved)
 
 
