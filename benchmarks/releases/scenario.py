@@ -119,7 +119,7 @@ def draw_scenario(seed: int) -> Scenario:
         truth=_choose(rng, {"equal": 32, "better": 28, "worse": 28, "harms_segment": 5, "turns_bad": 4, "fails": 3}),
         worse_metric=None,
         gain_shape=_choose(rng, {"constant": 2, "fading": 1, "by_segment": 1}),
-        fallback_share=_choose(rng, {0.0: 2, 0.05: 1}),
+        fallback_share=_choose(rng, {0.0: 2, 0.02: 1}),  # from 5% on, no p95 can be shown to be as good
         failure_share=_choose(rng, {0.0: 1, 0.01: 1}),
         unit=unit,
         weekend_traffic=_choose(rng, {1.0: 1, 0.5: 2}),
