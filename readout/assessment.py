@@ -14,7 +14,7 @@ from readout.observed import MANY, MetricSeen, Observed, Pair, Sample, Trial, or
 from readout.plan import design_of, units_to_show
 from readout.result import EffectRow, MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
 from readout.statistics import Budget, Interval, Level
-from readout.verdicts import Comparison, Standard, compare, estimate
+from readout.verdicts import Comparison, Standard, compare, estimate, values_needed
 from sinks.population.cohort import Both
 
 NIGHTLY: Final = timedelta(hours=26)
@@ -61,6 +61,10 @@ class Assessment:
         return {metric.name: self.row(metric, self.trial.metrics[metric.name]) for metric in ordered(self.contract)}
 
     @property
+    def primary_metric(self) -> Metric | Ratio | None:
+        return next((metric for metric in self.deciding if metric.role == "primary"), None)
+
+    @property
     def primary(self) -> MetricRow | None:
         return next((row for row in self.rows.values() if row.role == "primary"), None)
 
@@ -74,12 +78,21 @@ class Assessment:
         """Whether a difference says anything about the candidate. Employees are not a random sample."""
         return self.is_concurrent and self.observed.phase != "internal"
 
+    @property
+    def has_final(self) -> bool:
+        """Whether the final analysis has taken place, with enough units."""
+        final = self.trial.metrics[self.primary_metric.name].final if self.primary_metric else None
+        if self.primary_metric is None or final is None:
+            return False
+        has_values = all(each.arm and each.arm.count >= values_needed(self.primary_metric) for each in final)
+        return has_values and min(sample.units for sample in final) >= self._minimum_units
+
     @cached_property
     def needed(self) -> Needed | None:
         """The variation that lacks most of the units which the flag file asks for."""
-        minimum = self.contract.experiment.minimum_units if self.contract.experiment else None
+        minimum = self._minimum_units
         count = min(self.trial.units)
-        if minimum is None or count >= minimum:
+        if count >= minimum:
             return None
         variation = self.names[self.trial.units.index(count)]
         return Needed(variation, count, minimum, self._when(variation, minimum - count))
@@ -194,10 +207,14 @@ class Assessment:
 
         if seen.final is None or overall.verdict in {"better", "worse"}:
             return seen.overall, overall
-        final = self._compare(seen.final, metric, replace(standard, level=self.budget.final))
-        if overall.verdict == "as_good" and final.verdict not in {"better", "worse"}:
+        final = self._compare(seen.final, metric, replace(standard, level=self.budget.final, may_win=self.has_final))
+        if final.verdict == "too_few" or (overall.verdict == "as_good" and final.verdict not in {"better", "worse"}):
             return seen.overall, overall
         return seen.final, final
+
+    @property
+    def _minimum_units(self) -> int:
+        return (self.contract.experiment.minimum_units if self.contract.experiment else None) or 0
 
     def _verdict(self, metric: Metric | Ratio, seen: MetricSeen, compared: Verdict) -> Verdict:
         """Return the verdict of a comparison, unless values are missing in both variations, which that cannot show."""
@@ -239,7 +256,15 @@ class Assessment:
 
     def _when(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have so many units more, at the present rate; None if unknown or too far."""
-        per_day = self.observed.per_day.get(variation, 0)
+        if not self.trial.periods or any(self.trial.calls.quiet_days):
+            return None
+        latest = self.trial.periods[-1]  # its split holds from now on
+        own = latest.units if variation == self.names.candidate else latest.control_units
+        per_day = (
+            sum(self.observed.per_day.get(name, 0) for name in self.names)
+            * own
+            / max(latest.units + latest.control_units, 1)
+        )
         if not per_day or missing / per_day > _LONGEST.days:
             return None
         return to_second(self.observed.as_of + timedelta(days=missing / per_day))

@@ -41,6 +41,9 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
 _INTERNAL_UNITS: Final = 20
 _CANARY_TIME: Final = timedelta(days=1)
 
+_QUIET_DAYS: Final = 7
+"""Without any call for so long, a test has ended."""
+
 _TIME_TO_REPAIR: Final = timedelta(days=7)
 """How long a test that has ended waits for a source that has stopped."""
 
@@ -78,7 +81,7 @@ def advise(assessment: Assessment, proofs: Sequence[Proof], state: State | None)
     if harm and (not is_decided or (assessment.trial.calls.is_running.candidate and case.is_current)):
         return harm
 
-    if state == "cleanup" and case.is_current and any(assessment.trial.calls.is_quiet):
+    if state == "cleanup" and case.is_current and case.is_cleaned_up(is_harmful=harm is not None):
         return case.after_cleanup()
     if harm:
         return Advice("keep_control", harm.reasons)
@@ -107,11 +110,14 @@ class _Case:
         """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
         broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
         worse = [row for row in self._deciding if row.verdict == "worse"]
-        reasons = [*self._by_objections(broken), *self._by_verdicts(worse)]
+        reasons = [*self._by_verdicts(worse), *self._by_objections(broken)]
+
+        if reasons and not self.assessment.trial.calls.is_running.candidate:
+            reasons.append(self.because("ended", "It gets no traffic any more."))
 
         is_sound = not any(objection.rule in _HIDES_HARM for objection in broken)
         if is_sound and any(row.role == "primary" for row in worse):
-            return Advice("roll_back", [*self._by_verdicts(worse), *self._by_objections(broken)])
+            return Advice("roll_back", reasons)
         if broken and not worse and all(objection.rule == "segment" for objection in broken):
             return Advice("exclude_segment", reasons)
         return Advice("pause", reasons) if reasons else None
@@ -148,11 +154,11 @@ class _Case:
 
     def after_test(self, state: State | None, *, is_decided: bool) -> Advice:
         is_running = self.assessment.trial.calls.is_running
-        waits = [*self._unshown("assignment", "execution", "evidence", "control"), *self._metric_waits()]
+        waits = self._waits()
         reasons = waits or self._gains()
         if state == "cleanup" and self.is_current:
-            both = " and ".join(self.assessment.names)
-            reasons = [self.because("still_runs", f"Both {both} have had calls in the last day."), *reasons]
+            loser = self.assessment.names.candidate if waits else self.assessment.names.control
+            reasons = [self.because("still_runs", f"{loser} has still had calls in the last day."), *reasons]
 
         if state == "offline" and not is_decided:
             return Advice(None, reasons)
@@ -167,9 +173,14 @@ class _Case:
             return Advice("continue", [self.because("ended", text), *reasons])
         return Advice("keep_control", [self.because("ended", ending), *reasons])
 
+    def is_cleaned_up(self, *, is_harmful: bool) -> bool:
+        """Return whether one of the two is out of use, and is not the winner."""
+        quiet_days = self.assessment.trial.calls.quiet_days
+        return bool(quiet_days.control or (quiet_days.candidate and (is_harmful or self._waits())))
+
     def after_cleanup(self) -> Advice:
-        names, is_quiet = self.assessment.names, self.assessment.trial.calls.is_quiet
-        unused = names.candidate if is_quiet.candidate else names.control
+        names, quiet_days = self.assessment.names, self.assessment.trial.calls.quiet_days
+        unused = names.candidate if quiet_days.candidate > quiet_days.control else names.control
         text = f"Nothing has run {unused} for over a day, so its route can be removed."
         results = [row for row in self._deciding if row.verdict in {"better", "worse"}]
         return Advice("remove_route", [self.because("ended", text), *self._by_verdicts(results)])
@@ -180,6 +191,10 @@ class _Case:
     @property
     def _deciding(self) -> list[MetricRow]:
         return [row for row in self.assessment.rows.values() if row.role != "other"]
+
+    def _waits(self) -> list[ReasonRow]:
+        """Return what keeps the candidate from winning."""
+        return [*self._unshown("assignment", "execution", "evidence", "control"), *self._metric_waits()]
 
     def _gains(self) -> list[ReasonRow]:
         rows = self.assessment.rows.values()
@@ -220,6 +235,8 @@ class _Case:
         for name, is_running in zip(assessment.names, assessment.trial.calls.is_running, strict=True):
             if not is_running:
                 return f"{name} gets no traffic any more, so no new unit can count."
+        if (days := min(assessment.trial.calls.quiet_days)) >= _QUIET_DAYS:
+            return f"The flag has had no traffic for {days} days."
         if primary and primary.is_final and primary.verdict == "open":
             return "The final analysis at the decision date is done."
         return None

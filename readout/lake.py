@@ -130,7 +130,7 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
             for mark in ("answered", *INCIDENTS.values())
         },
         chosen_later=_chosen_later(history, entered.since),
-        sql=analyst_query(history),
+        sql=analyst_query(history, final_at if final_at and final_at < now_us else None),
         notes=[
             *timeline.describe_restarts(population),
             *timeline.describe_outages(history, entered),

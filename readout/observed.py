@@ -111,8 +111,8 @@ class Imbalance:
     attribute: str
     value: str | None
     pair: Pair
-    comparisons: int
-    """How many values were looked at."""
+    p_value: float
+    """Of the sequential test that no listed attribute differs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,10 +126,12 @@ class Calls:
     own_route: float = 1.0
     control_route: float = 0.0
     """The shares of the candidate's calls that ran its own route, and control's."""
+    own_route_lately: float = 1.0
+    """The first of these in the last day."""
     is_running: Both[bool] = Both(control=True, candidate=True)  # noqa: RUF009 - immutable
     """Whether each still gets traffic."""
-    is_quiet: Both[bool] = Both(control=False, candidate=False)  # noqa: RUF009 - immutable
-    """Whether each has had no call for a day."""
+    quiet_days: Both[int] = Both(0, 0)  # noqa: RUF009 - immutable
+    """For how many whole days each has had no call, as far as workers have read."""
 
 
 @dataclass(frozen=True, slots=True)

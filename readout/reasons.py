@@ -76,7 +76,7 @@ def _of_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: b
         yield f"As good on {name}, and better on {_with_change(better)}."
     elif primary.verdict == "as_good":
         yield f"As good on {name}, but not shown to be better."
-    elif primary.effect is not None and not primary.problem:
+    elif primary.effect is not None and not primary.problem and primary.verdict != "unfit":
         so_far = change(primary) if has_ended else f"{change(primary)} so far"
         yield f"No difference is shown on {name} ({so_far})."
         if better and primary.margin_is_default:

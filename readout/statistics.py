@@ -12,6 +12,8 @@ from contracts.flags import Role
 SPLIT_LEVEL: Final = 0.01
 """Below this p-value, a split is a sample ratio mismatch: a Bayes factor above 100."""
 
+BALANCE_LEVEL: Final = 0.005
+
 _RUNG: Final = 0.25
 RUNGS: Final = tuple(step * _RUNG for step in range(-32, 33))
 """The standard errors at which a sample keeps the confidence limits of a quantile."""
@@ -67,9 +69,6 @@ class Budget:
 
     def segments(self, comparisons: int) -> Level:
         return self._shared(0.01, comparisons)
-
-    def balance(self, comparisons: int) -> Level:
-        return self._shared(0.005, comparisons)
 
     def calls(self, comparisons: int = 1) -> Level:
         """Of failed calls, and of the thresholds of rollback rules."""

@@ -117,6 +117,8 @@ def _too_late(readout: FullReadout) -> list[str]:
     date, ready = readout.decision.date, _until(readout)
     if readout.proposal != "continue" or date is None or ready is None or ready.date() <= date:
         return []
+    if date < readout.as_of.date():
+        return [f"The decision date, {day(date)}, has passed: move it, or begin the state decision."]
     return [f"The answer will not be complete on {day(date)}, the decision date."]
 
 

@@ -38,7 +38,7 @@ from sinks.query.flag_views import flag_views
 from sinks.query.metrics import names_alone
 from sinks.query.open_events import segments_dataset
 from sinks.query.session import configure
-from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, take_snapshot
+from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.query.templates import render
 from sinks.query.view_tables import contract_tables, manifest_tables, range_table
@@ -151,6 +151,20 @@ def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _
         with closing(_open_database(place, snapshot)) as connection, _closed_on_error(connection, place):
             for table in selection.tables:
                 connection.execute(f"CREATE VIEW {table} AS {_table_query(place, table, snapshot)}")
+            return read(connection)
+
+    return again(attempt)
+
+
+def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
+    """Return the result of `read` on a connection that has all records of a unit, but few others. Like `reading`."""
+    place = location_of(lake)
+    storage = open_storage(place)
+    read_lake(storage)
+
+    def attempt() -> _T:
+        connection = _connect_to(place, storage, snapshot_of_unit(storage, unit), None, with_flag_views=False)
+        with closing(connection), _closed_on_error(connection, place):
             return read(connection)
 
     return again(attempt)

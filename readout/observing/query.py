@@ -1,6 +1,7 @@
 """Writes the SQL with which analysts get the figures of a readout."""
 
 from contracts.flags import Metric, Ratio
+from contracts.times import format_time
 from readout.observed import ordered
 from sinks.population.history import History
 from sinks.population.view import CALLS, comparison_columns
@@ -8,14 +9,21 @@ from sinks.query.flag_views import view_name
 from sinks.query.sql_text import literal, quoted
 
 
-def analyst_query(history: History) -> str:
-    """Return a query that gives the units and the metrics of control and of each candidate."""
+def analyst_query(history: History, final_at: int | None) -> str:
+    """Return a query that gives the units and the metrics of control and of each candidate.
+
+    `final_at` is the decision date in µs, if its final analysis is due.
+    """
     contract = history.contract
     columns = comparison_columns([version.contract for version in history.versions])
     selected = ["candidate", "variation", "count(*) FILTER (unit IS NULL) AS units"]
     for metric in ordered(contract):
         parts = [quoted(columns[part.name]) for part in metric.parts]
         selected.append(f"{_aggregate(metric, *parts)} AS {quoted(metric.name)}")
+        if metric.role == "primary" and final_at is not None:
+            selected.append(
+                f"{_aggregate(metric, *parts, before=final_at)} AS {quoted(f'{metric.name}, final analysis')}"
+            )
 
     return "\n".join(
         [
@@ -28,13 +36,19 @@ def analyst_query(history: History) -> str:
     )
 
 
-def _aggregate(metric: Metric | Ratio, value: str, denominator: str | None = None) -> str:
-    if denominator:
+def _aggregate(metric: Metric | Ratio, *columns: str, before: int | None = None) -> str:
+    """Return the aggregate of a metric's columns, for the units that entered before a time or for all."""
+
+    def of_those(column: str) -> str:
+        return column if before is None else f"if(entered_at < '{format_time(before)}', {column}, NULL)"
+
+    value, *denominators = map(of_those, columns)
+    if denominators:
         return (
-            f"sum(weight * {value}) FILTER ({denominator} IS NOT NULL) "
-            f"/ sum(weight * {denominator}) FILTER ({value} IS NOT NULL)"
+            f"sum(weight * {value}) FILTER ({denominators[0]} IS NOT NULL) "
+            f"/ sum(weight * {denominators[0]}) FILTER ({value} IS NOT NULL)"
         )
-    calls = f"{CALLS}.{value}"
+    calls = of_those(f"{CALLS}.{columns[0]}")
     if metric.per_call and metric.quantile:
         weights = f"flatten(list([weight FOR _ IN {calls}]))"
         return f"weighted_quantile(flatten(list({calls})), {weights}, {metric.quantile})"

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 import numpy as np
 
@@ -13,6 +14,13 @@ from readout.statistics import SPLIT_LEVEL, split_p_value
 from sinks.population.cohort import Both, Cohort
 from sinks.population.history import Allocation
 from sinks.population.periods import Period
+from sinks.population.traffic import Span
+
+_PRIOR: Final = 0.2
+"""The variance of the log odds ratios that the balance test looks for."""
+
+_LEAST_VARIANCE: Final = 1.0
+"""Of a value's count, for the normal approximation: four units at an even split."""
 
 
 def period_rows(cohort: Cohort, allocations: Sequence[Allocation]) -> Iterator[PeriodRow]:
@@ -33,16 +41,19 @@ def period_rows(cohort: Cohort, allocations: Sequence[Allocation]) -> Iterator[P
 
 
 def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> Imbalance | None:
-    """Return the value of these attributes whose share differs most, in standard errors; None without any."""
-    scores = {
-        (attribute, value): score for attribute in attributes for value, score in _imbalance_scores(cohort, attribute)
-    }
-    if not scores:
+    """Test whether any of these attributes differs between the variations; None without any to test."""
+    if not cohort.is_concurrent:
+        return None
+    evidence = {attribute: _log_bayes_factors(cohort, attribute) for attribute in attributes}
+    totals = {attribute: sum(by_value.values()) for attribute, by_value in evidence.items() if len(by_value) > 1}
+    if not totals:
         return None
 
-    attribute, value = max(scores, key=lambda key: (round(scores[key], 6), str(key)))
+    attribute = max(totals, key=lambda name: round(totals[name], 6))
+    value = max(evidence[attribute], key=lambda each: (round(evidence[attribute][each], 6), str(each)))
     members = (group.attribute(attribute).where(lambda own: own == value) for group in cohort.groups)
-    return Imbalance(attribute, value, Both(*map(share_of, members, cohort.weights)), len(scores))
+    p_value = min(len(totals) * math.exp(-max(totals[attribute], 0)), 1)
+    return Imbalance(attribute, value, Both(*map(share_of, members, cohort.weights)), p_value)
 
 
 def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocation]) -> bool:
@@ -64,17 +75,23 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocatio
     return False
 
 
-def _imbalance_scores(cohort: Cohort, attribute: str) -> Iterator[tuple[str | None, float]]:
-    """Yield each value with a number that grows with the evidence that its share differs."""
-    if not cohort.is_concurrent:
-        return
+def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float]:
+    """Return for each value the evidence that its units are split otherwise than their periods.
+
+    Their sum is a sequential form of Pearson's chi-squared test, so that many small accounts add up.
+    """
     columns = [group.attribute(attribute) for group in cohort.groups]
     values = columns[0].values
-    control, candidate = (
-        np.bincount(column.codes, weights, minlength=len(values)) / weights.sum()
-        for column, weights in zip(columns, cohort.weights, strict=True)
-    )
-    for value, one, other in zip(values, control.tolist(), candidate.tolist(), strict=True):
-        share = (one + other) / 2
-        if 0 < share < 1 - 1e-9:
-            yield value, abs(one - other) / math.sqrt(share * (1 - share))
+    excess, variance = np.zeros((2, len(values)))
+    for period in (period for period in cohort.periods if period.weight):
+        control, candidate = (
+            np.bincount(column.codes[group.rows_in(Span(period.since, period.until))], minlength=len(values))
+            for column, group in zip(columns, cohort.groups, strict=True)
+        )
+        share = period.candidate / (period.control + period.candidate)
+        excess += candidate - share * (control + candidate)
+        variance += share * (1 - share) * (control + candidate)
+
+    precision = 1 + _PRIOR * variance
+    factors = (_PRIOR * excess**2 / precision - np.log(precision)) / 2
+    return {values[code]: float(factors[code]) for code in np.flatnonzero(variance >= _LEAST_VARIANCE).tolist()}

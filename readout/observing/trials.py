@@ -16,7 +16,7 @@ from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
 from readout.result import PeriodRow
 from sinks.formats.arrays import Integers, is_first
-from sinks.population.cohort import Both, Cohort, Values
+from sinks.population.cohort import Both, Cohort, Floats, Values, is_awaited
 from sinks.population.entries import Group
 from sinks.population.population import PHASE, RECENT, Population
 from sinks.population.traffic import ALWAYS, Span
@@ -27,6 +27,7 @@ LATELY: Final = 7 * DAY
 _SEGMENTS: Final = 20  # values of an attribute that are compared, the most frequent ones
 _POINTS: Final = 24  # of a metric over time
 _FEW_POINTS: Final = 4  # for a large test, since each point reads all units before it
+_FEWEST_LATELY: Final = 20  # units that show which route runs
 _LARGE: Final = 2_000_000
 
 
@@ -83,7 +84,7 @@ class TrialReader:
             seen = replace(seen, days=_days_with_values(measure), final=self._final(measure, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
             seen = replace(seen, segments=[*self._segments(measure)])
-        if metric.role != "other":
+        if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
             recent = self._recent(metric, lambda cohort: cohort.measure(metric, so_far=True).values)
             seen = replace(seen, recent=recent)
         return seen
@@ -137,30 +138,37 @@ class TrialReader:
         cohort, history = self._cohort, self.population.history
         group, weights = cohort.groups.candidate, cohort.weights.candidate
         marks = {
-            name: group[mark] for name, mark in INCIDENTS.items() if name in {"fallback", "failure", "route_drift"}
+            "fallback": group["fallback"],
+            "failure": group["failed"],
+            "unanswered": group["failed"] | group["cancelled"],
         }
-        marks["unanswered"] = group["failed"] | group["cancelled"]
-        control_route, own_route = (
-            _weighted_mean(group.ran(name, history.contract.window_us), weights) for name in cohort.names
-        )
         return Calls(
             unanswered=MetricSeen(_Measure(cohort, _unanswered(cohort)).pair(), recent=self._recent(None, _unanswered)),
             rates={name: share_of(is_marked, weights) for name, is_marked in marks.items()},
-            own_route=own_route,
-            control_route=control_route,
+            own_route=_weighted_mean(self._ran_own_route(group), weights),
+            control_route=_weighted_mean(group.ran(cohort.names.control, history.contract.window_us), weights),
+            own_route_lately=self._own_route_lately(),
             is_running=Both(*map(self._is_running, cohort.names, cohort.stops)),
-            is_quiet=Both(*map(self._is_quiet, cohort.names)),
+            quiet_days=Both(*map(self._quiet_days, cohort.names)),
         )
+
+    def _own_route_lately(self) -> float:
+        group = self._cohort_of(next(iter(RECENT)), None).groups.candidate
+        return round(float(self._ran_own_route(group).mean()), 9) if len(group) >= _FEWEST_LATELY else 1.0
+
+    def _ran_own_route(self, group: Group) -> Floats:
+        shares = group.ran(self.candidate, self.population.history.contract.window_us)
+        return np.where(group["route_drift"], 0, shares)
 
     def _is_running(self, variation: str, stops: Sequence[Span]) -> bool:
         allocation = self.population.history.contract.allocation if self.population.phase == "ab" else None
         has_stopped = bool(stops) and stops[-1].until == ALWAYS.until
         return not has_stopped and (not allocation or variation in allocation)
 
-    def _is_quiet(self, variation: str) -> bool:
+    def _quiet_days(self, variation: str) -> int:
         traffic = self.population.history.traffic
-        used = traffic.extent(traffic.of(variation))
-        return used is None or used.until + DAY <= int(self.population.horizon.by_partition.min())
+        used = traffic.extent(traffic.of(variation)) or traffic.extent(traffic.calls > 0)
+        return max(int(self.population.horizon.by_partition.min()) - used.until, 0) // DAY if used else 0
 
 
 @dataclass(frozen=True)

@@ -6,8 +6,8 @@ from typing import Final
 
 from readout.assessment import Assessment
 from readout.format import amount, moment, share
-from readout.proofs.proof import Objection, Proof, share_metric
-from readout.verdicts import Standard, compare
+from readout.proofs.proof import Objection, Proof
+from readout.statistics import BALANCE_LEVEL
 
 _MOST_WEIGHT: Final = 0.1
 _LONGEST: Final = timedelta(days=1)
@@ -49,8 +49,8 @@ def _split_objections(assessment: Assessment) -> Iterator[Objection]:
         yield Objection(
             "split",
             f"Sample ratio mismatch: {names.candidate} got {share(worst.units / units)} of {units:,} units from "
-            f"{moment(worst.from_)} UTC on, which no allocation declares. Correct the allocation, or look for lost "
-            "exposures with evidence doctor.",
+            f"{moment(worst.from_)} UTC on, which no allocation declares. Look for lost exposures with evidence "
+            "doctor. If the split was intended, correct the allocation, or mark that time as offline.",
             breaks=True,
         )
     elif assessment.observed.phase == "internal":
@@ -61,10 +61,7 @@ def _split_objections(assessment: Assessment) -> Iterator[Objection]:
 
 def _balance_objections(assessment: Assessment) -> Iterator[Objection]:
     imbalance, names = assessment.trial.imbalance, assessment.names
-    if imbalance is None or not assessment.is_comparable:
-        return
-    standard = Standard(assessment.budget.balance(imbalance.comparisons))
-    if compare(imbalance.pair, share_metric("members"), standard).verdict not in {"better", "worse"}:
+    if imbalance is None or imbalance.p_value >= BALANCE_LEVEL or not assessment.is_comparable:
         return
 
     control, candidate = (amount(sample.arm.value if sample.arm else None, "proportion") for sample in imbalance.pair)

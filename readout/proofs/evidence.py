@@ -4,9 +4,10 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
 
+from contracts.flags import Metric
 from readout.assessment import NIGHTLY, Assessment
 from readout.format import listed, moment, plain, share, shortlist
-from readout.observed import MANY, MetricSeen
+from readout.observed import MetricSeen
 from readout.proofs.proof import Objection, Proof
 from readout.result import MetricRow, Rule
 from readout.statistics import uneven
@@ -18,7 +19,7 @@ _MATERIAL: Final = 0.1
 _MOST_UNCOVERED: Final = 0.5
 
 _FEEDBACK: Final = 0.75
-"""If no variation has a value for more of its units, the metric is feedback that only some units give."""
+"""If fewer of control's units have a value, the metric is feedback that only some give, or a judge's sample."""
 
 _NAMES: Final = "\0"
 """Stands for the names of all metrics with the same fault."""
@@ -38,7 +39,7 @@ def prove_evidence(assessment: Assessment) -> Proof:
     faults: dict[_Fault, list[str]] = {}
     for row in rows:
         seen = assessment.trial.metrics[row.name]
-        if fault := _unfit(assessment, row, seen) or _uncovered(assessment, row, seen):
+        if fault := _unfit(assessment, row, seen) or _uncovered(row, seen):
             faults.setdefault(fault, []).append(row.name)
 
     objections = [*_missing_records(assessment)]
@@ -49,7 +50,16 @@ def prove_evidence(assessment: Assessment) -> Proof:
 
 
 def describe_gaps(assessment: Assessment) -> Iterator[str]:
-    """Say which units are left out of a metric because its source did not cover them."""
+    """Say which metrics have had no event, and which units are left out because a source did not cover them."""
+    silent = [
+        plain(metric.name)
+        for metric in assessment.deciding
+        if isinstance(metric, Metric) and metric.reads == "outcome" and not assessment.rows[metric.name].problem
+        if all(sample.arm and not sample.read for sample in assessment.trial.metrics[metric.name].overall)
+    ]
+    if silent:
+        yield f"No event has come for {shortlist(silent)}, which counts as 0. If some were due, check the event's name."
+
     by_gaps: dict[str, list[str]] = {}
     for name, seen in assessment.trial.metrics.items():
         if gaps := [f"{moment(since)} to {moment(until)}" for since, until in seen.coverage.gaps]:
@@ -109,11 +119,12 @@ def _unfit(assessment: Assessment, row: MetricRow, seen: MetricSeen) -> _Fault |
     elif row.known == row.control_known == 1:
         silent = names.control if seen.overall.candidate.read else names.candidate
         text = f"No event for {_NAMES} has come from {silent}, though others have some: is it still published?"
-    elif min(row.known, row.control_known) > 0 and max(row.known, row.control_known) < _FEEDBACK:
+    elif row.known > 0 and 0 < row.control_known < _FEEDBACK:
         text = (
             f"{share(row.known)} of {names.candidate}'s units have a value for {_NAMES}, and "
-            f"{share(row.control_known)} of {names.control}'s, so those who answer are not comparable. Count over all "
-            "units instead, with missing: 0, and with one metric each for good and bad feedback."
+            f"{share(row.control_known)} of {names.control}'s, so these units may not be comparable. Count over all "
+            "units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge sample all "
+            "variations at one rate."
         )
         return _Fault("unfit", text)
     else:
@@ -137,14 +148,13 @@ def _unequal_losses(assessment: Assessment, row: MetricRow) -> str:
     return f"{most} of {worst}'s units have no value for {_NAMES}, {least} of {other}'s: {cause}"
 
 
-def _uncovered(assessment: Assessment, row: MetricRow, seen: MetricSeen) -> _Fault | None:
+def _uncovered(row: MetricRow, seen: MetricSeen) -> _Fault | None:
     """Return for which units a metric's source has not delivered, if they are too many."""
     coverage = seen.coverage
     if coverage.problem:
         return _Fault("coverage", f"No figures for {_NAMES}: {coverage.problem}.")
 
-    is_expected = assessment.observed.phase == "internal" or (row.units >= MANY or not row.is_provisional)
-    if row.value is None and is_expected:
+    if row.value is None:
         return _Fault("coverage", f"No unit of {row.variation} has a value for {_NAMES} yet.")
     if not coverage.gaps:
         return None

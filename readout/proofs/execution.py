@@ -14,6 +14,8 @@ UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(TOLERATED, 
 
 _MOSTLY: Final = 0.5
 _HARDLY: Final = 0.05
+_MOST_UNANSWERED: Final = 0.1
+"""The share of calls that may fail where there is nothing to compare with."""
 
 
 def prove_execution(assessment: Assessment) -> Proof:
@@ -30,7 +32,7 @@ def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
     pair = assessment.trial.calls.unanswered.overall
     text = f"Of {assessment.names.candidate}'s calls, {_unanswered(assessment, pair)}."
     if not assessment.is_comparable:
-        if _value(pair.candidate) > _MOSTLY:
+        if _value(pair.candidate) > _MOST_UNANSWERED:
             yield Objection("failures", text)
         return
 
@@ -43,6 +45,9 @@ def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
 def _route_objections(assessment: Assessment) -> Iterator[Objection]:
     calls, names = assessment.trial.calls, assessment.names
     fallbacks = _value(calls.rates.get("fallback"))
+    drifted = assessment.observed.marks.get("route_drift", {}).get(names.control, 0)
+    control_drift = drifted / max(assessment.observed.units[names.control], 1)
+
     if not assessment.trial.units.candidate:
         yield Objection("route", f"No exposure of {names.candidate} has come.")
     elif calls.own_route < _MOSTLY and max(fallbacks, calls.control_route) > _MOSTLY / 2:
@@ -53,12 +58,24 @@ def _route_objections(assessment: Assessment) -> Iterator[Objection]:
             f"{share(max(fallbacks, calls.control_route))} {instead}.",
             breaks=calls.own_route < _HARDLY and assessment.trial.units.candidate >= MANY,
         )
-    elif (drifted := max(_value(calls.rates.get("route_drift")), 1 - calls.own_route)) > _MOSTLY:
+    elif calls.own_route < _MOSTLY:
+        yield _other_route(names.candidate, 1 - calls.own_route)
+    elif control_drift > _MOSTLY:
+        yield _other_route(names.control, control_drift)
+    elif calls.own_route_lately < _MOSTLY:
         yield Objection(
             "route",
-            f"{share(drifted)} of {names.candidate}'s units ran another route than the flag file names. If only the "
-            "names differ, correct them in the flag file; see evidence doctor.",
+            f"In the last day, only {share(calls.own_route_lately)} of {names.candidate}'s calls ran its route. If it "
+            "was replaced, name the new one in the flag file.",
         )
+
+
+def _other_route(variation: str, units: float) -> Objection:
+    return Objection(
+        "route",
+        f"{share(units)} of {variation}'s units ran another route than the flag file names. If only the names differ, "
+        "correct them in the flag file; see evidence doctor.",
+    )
 
 
 def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from sinks.committing.lineage import newest_manifests
 from sinks.population.history import History, flag_keys
 from sinks.query.duplicates import UNIT_EVENT_KEY
 from sinks.storage import open_storage
-from sinks.views import reading
+from sinks.views import query_unit, reading
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
@@ -45,17 +46,26 @@ Row = Mapping[str, Any]
 
 def path_of(lake: str | Path, unit: str) -> PathOfUnit:
     """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
-    with reading(lake, lambda connection: path_in(connection, unit), flag_views=False) as path:
-        if not path.flags:
-            raise UnknownUnit(about_unknown(lake, unit))
-        return path
+    flags = []
+    for flag_key, rows in query_unit(lake, partial(_records_by_flag, unit), unit).items():
+        if flag_key is None:
+            records = msgspec.convert(rows, list[RecordOfUnit])
+            flags.append(UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
+            continue
+        with reading(lake, partial(_under_flag, unit, flag_key, rows), flag=flag_key, flag_views=False) as under:
+            flags.append(under)
+
+    if not flags:
+        raise UnknownUnit(about_unknown(lake, unit))
+    return PathOfUnit(unit_id=unit, flags=flags)
 
 
-def path_in(connection: duckdb.DuckDBPyConnection, unit: str) -> PathOfUnit:
-    """Return the same from a connection to the lake."""
-    records, windows = (_rows(connection, query, unit=unit) for query in (_RECORDS, _WINDOWS))
+def _records_by_flag(unit: str, connection: duckdb.DuckDBPyConnection) -> dict[str | None, list[Row]]:
+    records = _rows(connection, _RECORDS, unit=unit)
+    facts = _rows(connection, "SELECT DISTINCT flag_key FROM source.facts WHERE unit_id = $unit", unit=unit)
     known = flag_keys(connection)
-    keys = sorted({row["flag_key"] for row in (*records, *windows)}.intersection(known))
+    keys = sorted({row["flag_key"] for row in (*records, *facts)}.intersection(known))
+
     by_flag: dict[str | None, list[Row]] = {key: [] for key in keys}
     for row in records:
         under: Sequence[str | None] = [None]
@@ -65,20 +75,12 @@ def path_in(connection: duckdb.DuckDBPyConnection, unit: str) -> PathOfUnit:
             under = keys or [None]
         for key in under:
             by_flag.setdefault(key, []).append(row)
-    flags = [
-        _under_flag(connection, unit, key, rows, [row for row in windows if row["flag_key"] == key])
-        for key, rows in by_flag.items()
-    ]
-    return PathOfUnit(unit_id=unit, flags=flags)
+    return by_flag
 
 
-def _under_flag(
-    connection: duckdb.DuckDBPyConnection, unit: str, flag_key: str | None, rows: Sequence[Row], windows: Sequence[Row]
-) -> UnderFlag:
+def _under_flag(unit: str, flag_key: str, rows: Sequence[Row], connection: duckdb.DuckDBPyConnection) -> UnderFlag:
     records = msgspec.convert(rows, list[RecordOfUnit])
-    if flag_key is None:
-        return UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records)
-
+    windows = _rows(connection, _WINDOWS, unit=unit)
     history = History.read(connection, flag_key)
     lengths = {each.contract.version: _span(each.contract.window_us) for each in history.versions}
     ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in windows]

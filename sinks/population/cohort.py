@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.aggregates import traits
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Metric, Ratio
 from sinks.formats.arrays import Booleans
 from sinks.population.entries import Group
@@ -113,7 +113,7 @@ class Cohort:
     def measure(self, metric: Metric | Ratio, *, so_far: bool = False) -> Measurement:
         """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
 
-        With `so_far`, windows need not have ended. Both variations are cut short alike, so harm is still real.
+        With `so_far`, windows need not have ended, and may be interrupted. That serves to look for harm.
         """
         if isinstance(metric, Ratio):
             numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
@@ -121,33 +121,34 @@ class Cohort:
             return replace(worse, values=Both(*map(_divide, numerator.values, denominator.values)))
 
         duration = _time_to_settle(metric) if so_far else metric.window_us
-        has_ended = [
-            group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration for group in self.groups
-        ]
-        values = Both(
-            *(self._values(group, metric, ended) for group, ended in zip(self.groups, has_ended, strict=True))
-        )
-        uncovered = self._find_uncovered(metric, values)
+        left_out = [Span(0, self.horizon.known_since(metric, self.history))]
+        if not so_far:
+            left_out += self._interrupted(metric)
 
-        uncovered_units = pending_units = 0
-        for group, own, ended, weights in zip(self.groups, values, has_ended, self.weights, strict=True):
-            pending_units += int(np.count_nonzero(weights[~ended]))
-            for span in uncovered:
-                rows = group.rows_in(span)
-                uncovered_units += int(np.count_nonzero(own.is_due[rows] & (weights[rows] > 0)))
+        sides = []
+        pending_units = 0
+        for group, weights in zip(self.groups, self.weights, strict=True):
+            counts = np.ones(len(group), bool)
+            for span in left_out:
+                counts[group.rows_in(span)] = False
+            has_ended = group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration
+            pending_units += int(np.count_nonzero(weights[counts & ~has_ended]))
+            sides.append(values_of(group, metric, counts & has_ended))
+
+        values = Both(*sides)
+        uncovered = self._find_uncovered(metric, values)
+        uncovered_units = 0
+        for group, own, weights in zip(self.groups, values, self.weights, strict=True):
+            for rows in map(group.rows_in, uncovered):
+                uncovered_units += int(np.count_nonzero(weights[rows][own.is_due[rows]]))
                 own.is_due[rows] = False
         return Measurement(values, uncovered, uncovered_units, pending_units)
 
-    def _values(self, group: Group, metric: Metric, has_ended: Booleans) -> Values:
-        is_due = has_ended.copy()
-        is_due[group.rows_in(Span(0, self.horizon.known_since(metric, self.history)))] = False
-
-        # A stop cuts short the windows of one variation's units; these are dropped in both.
+    def _interrupted(self, metric: Metric) -> list[Span]:
+        """Return the entry times of the windows that a stop cuts short in one variation. They are dropped in both."""
         reach = min(metric.window_us, self._activity)
-        for time in (self.history.span.until, *(stop.since for stops in self.stops for stop in stops)):
-            is_due[group.rows_in(Span(time - reach, time))] = False
-
-        return values_of(group, metric, is_due)
+        times = [self.history.span.until, *(stop.since for stops in self.stops for stop in stops)]
+        return [Span(time - reach, time) for time in times]
 
     @cached_property
     def _activity(self) -> int:
@@ -167,10 +168,8 @@ class Cohort:
         units = np.zeros(len(minutes.starts), np.int64)
         rows = np.zeros(len(minutes.starts), np.int64)
         for group, own in zip(self.groups, values, strict=True):
-            # A guardrail that fires says nothing of the time in which it does not. One that reports "no" does.
-            delivers = own.is_read & (own.total <= 0) if metric.reads == "guardrail" else own.is_read
             units += minutes.count(group.entered_at, own.is_due)
-            rows += minutes.count(group.entered_at, own.is_due & delivers)
+            rows += minutes.count(group.entered_at, own.is_due & own.is_read)
 
         starts = minutes.starts[units > 0]
         runs = find_silences(units[units > 0], rows[units > 0])
@@ -206,12 +205,14 @@ def _merged(spans: Sequence[Span]) -> list[Span]:
     return merged
 
 
+def is_awaited(metric: Metric) -> bool:
+    """Return whether a metric is the share of units with a success. A slower variation seems worse so far."""
+    return metric.kind == "proportion" and metric.goal == "increase" and traits(metric.aggregate).grows
+
+
 def _time_to_settle(metric: Metric) -> int:
     """Return how long after its entry a unit's value so far can be compared, in µs."""
-    # Whether something happened at all must wait: a variation in which it only happens later would seem worse.
-    if metric.kind == "proportion" and traits(metric.aggregate).grows:
-        return metric.window_us
-    return min(metric.window_us, HOUR)
+    return min(metric.window_us, DAY if is_awaited(metric) else HOUR)
 
 
 def _per_call(is_due: Booleans, calls: pa.ListArray) -> Values:

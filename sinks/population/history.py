@@ -6,11 +6,12 @@ ran, and which split was declared at the time.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import pairwise
 from typing import Final, Literal, NamedTuple, Self
 
 import duckdb
+import numpy as np
 
 from contracts.errors import UnknownExperiment, UnknownFlag
 from contracts.flag_files import State
@@ -178,15 +179,24 @@ class History:
 
     @cached_property
     def _ran_replaced_route(self) -> Booleans:
+        """Which calls ran a route that an earlier flag file planned. Correcting a name replaces nothing."""
         traffic = self.traffic
-        is_replaced = traffic.version.paired(traffic.variation, traffic.route).where(self._is_replaced_route)
-        return is_replaced & ~traffic.is_incident
+        ran = traffic.variation.paired(traffic.route)
+        is_current = ran.where(partial(_plans, self.contract))
+        is_replaced = np.zeros(len(is_current), bool)
+        was_ever_planned = np.zeros(len(is_current), bool)
+        for version in self.versions[: self._position(self.contract)]:
+            was_planned = ran.where(partial(_plans, version.contract)) & ~is_current & ~traffic.is_incident
+            is_replaced |= was_planned & _read_under(traffic, [version.contract])
+            was_ever_planned |= was_planned
 
-    def _is_replaced_route(self, version: str, variation: str, ran: tuple[str, str, str]) -> bool:
-        """Return whether a call ran as planned then, but not as planned now. Correcting a name replaces nothing."""
-        then = self._by_version[version].variations.get(variation)
-        now = self.contract.variations.get(variation)
-        return then is not None and now is not None and then != now and not then.drift(*ran) and bool(now.drift(*ran))
+        # If the file was edited early, the old route goes on until the new one first runs.
+        for name in self.contract.variations:
+            own = traffic.of(name)
+            if old := traffic.extent(is_replaced & own):
+                new = traffic.extent(is_current & own & ~traffic.is_incident & (traffic.first >= old.until))
+                is_replaced |= was_ever_planned & own & (traffic.last < (new.since if new else ALWAYS.until))
+        return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
 
     def _is_replaced_unit(self, version: str, named: str | None) -> bool:
         then = self._by_version[version].unit
@@ -218,8 +228,13 @@ def _is_other_experiment(one: Contract, other: Contract) -> bool:
     return one.experiment_key not in {None, other.experiment_key}
 
 
+def _plans(contract: Contract, variation: str, ran: tuple[str, str, str]) -> bool:
+    route = contract.variations.get(variation)
+    return route is not None and not route.drift(*ran)
+
+
 def _was_in_test(version: Version) -> bool:
-    """Return whether a version was in force while its own states said `ab`; others may declare the split of a canary."""
+    """Return whether a version was in force while its own states said `ab`; others may declare a canary's split."""
     contract, used = version.contract, version.used
     if used is None or not contract.states:
         return True

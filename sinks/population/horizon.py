@@ -29,6 +29,12 @@ _PARTITIONS: Final = """
     FULL JOIN closed USING (partition)
 """
 
+_EVENTS: Final = """(
+    SELECT event_time FROM unit_events WHERE event = {event}
+    UNION ALL
+    SELECT event_time FROM source.records WHERE flag_key = {flag} AND kind = 'outcome' AND event = {event}
+)"""
+
 _WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
 
 
@@ -48,7 +54,7 @@ class Horizon:
     by_unit: Collection[EventName]
     """The events that have come without a flag."""
     missing_days: Mapping[str, Sequence[Span]]
-    """By metric: days without any row from a table, or from a system that does not know the flag."""
+    """By metric with a window of over a day: the days on which its source has no row at all."""
 
     @classmethod
     def read(cls, connection: duckdb.DuckDBPyConnection, history: History) -> Self:
@@ -66,8 +72,7 @@ class Horizon:
         missing_days = {
             metric.name: _find_missing_days(connection, metric, history)
             for metric in history.contract.all_metrics
-            if isinstance(metric, Metric) and metric.window_us > DAY
-            if metric.table or (metric.reads == "outcome" and (metric.reads, metric.event) in by_unit)
+            if isinstance(metric, Metric) and metric.window_us > DAY and metric.reads != "guardrail"
         }
         complete_until = _complete_until(connection, history)
         return cls(complete_until, by_table, unread, events_since or 0, facts_since or 0, by_unit, missing_days)
@@ -115,14 +120,19 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> 
 
 
 def _find_missing_days(connection: duckdb.DuckDBPyConnection, metric: Metric, history: History) -> list[Span]:
-    """Return the days with traffic but without rows, of a source that has rows on most. Weekends may have none."""
-    source = relation(metric) if metric.table else f"(FROM unit_events WHERE event = {literal(metric.event)})"
-    by_day = dict(connection.sql(f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {source} GROUP BY 1").fetchall())  # noqa: S608 - escaped
+    """Return the days with traffic but without rows, of a source that delivers daily. Weekends may have none."""
+    source = (
+        relation(metric)
+        if metric.table
+        else _EVENTS.format(event=literal(metric.event), flag=literal(history.contract.flag_key))
+    )
+    query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {source} GROUP BY 1"  # noqa: S608 - escaped
+    by_day = dict(connection.sql(query).fetchall())
 
     days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
     calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
     rows = np.array([by_day.get(day, 0) for day in days.tolist()], np.int64)
-    if 2 * np.count_nonzero(rows) <= len(rows):
+    if not (rows[1:] * rows[:-1]).any():
         return []
 
     runs = [days[run].tolist() for run in find_silences(calls, rows) if run.start > 0]

@@ -102,8 +102,15 @@ class Population:
         }
 
         # Employees are not a random sample, so their traffic is never recent traffic.
-        used = history.traffic.extent(history.span.contains(history.traffic.first))
+        until = self._both_ran_until()
         for name, days in RECENT.items():
-            start = used.until - days * DAY if used else 0
-            scopes[name] = history.during(["canary", "ab", "decision", "cleanup"], max(since, start))
+            scopes[name] = history.during(["canary", "ab", "decision", "cleanup"], max(since, until - days * DAY))
         return scopes
+
+    def _both_ran_until(self) -> int:
+        """Return when control and a candidate last had calls, so that harm stays known after a rollback."""
+        traffic = self.history.traffic
+        is_own = self.history.span.contains(traffic.first)
+        is_candidate = traffic.variation.where(lambda name: name in self.candidates)
+        extents = [traffic.extent(is_own & rows) for rows in (traffic.of(self.control), is_candidate)]
+        return min(extent.until if extent else 0 for extent in extents)

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
 from contracts.flags import Contract, Metric
+from contracts.placement import murmur2_partition
 from contracts.times import to_datetime
 from sinks.committing.archives import SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts
@@ -93,6 +94,23 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
 
     files, missing = _locate(storage, files, manifests, existing)
     return Snapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
+
+
+def snapshot_of_unit(storage: Storage, unit: str) -> Snapshot:
+    """Return a snapshot of the files that may have records of a unit: those of its partition, and all refused ones."""
+    manifests = newest_manifests(storage)
+    counts = {topic.partitions for manifest in manifests for topic in manifest.topics.values()}
+    for generation in {log.generation for manifest in manifests for log in manifest.earlier_logs}:
+        counts.add(1 + max(log.partition for each in manifests for log in each.logs() if log.generation == generation))
+    partitions = {int(murmur2_partition([unit], count)[0]) for count in counts}
+
+    own = [manifest for manifest in manifests if manifest.partition in partitions]
+    others = [manifest for manifest in manifests if manifest.partition not in partitions]
+    files = _as_files(_list_files(storage, own))
+    files += _as_files(_list_files(storage, others).filter(pc.field("table") == "refused"))
+    files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
+    segments = [(manifest, segment) for manifest in own for segment in manifest.segments]
+    return Snapshot(None, manifests, stored_contracts(storage, manifests), files, segments, missing, 0)
 
 
 def select_tables(storage: Storage, selection: Selection) -> Snapshot:

@@ -34,8 +34,8 @@ def rules(observed):
     return [(reason.rule, reason.metric) for reason in readout(observed).reasons]
 
 
-ROLLED_BACK = Calls(is_running=Both(control=True, candidate=False), is_quiet=Both(control=False, candidate=True))
-ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), is_quiet=Both(control=True, candidate=False))
+ROLLED_BACK = Calls(is_running=Both(control=True, candidate=False), quiet_days=Both(0, 2))
+ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), quiet_days=Both(2, 0))
 
 
 @pytest.mark.parametrize(
@@ -60,6 +60,8 @@ ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), is_quiet=Both
         ("decision", WORSE, ROLLED_BACK, "keep_control", None),
         ("cleanup", BETTER, None, "make_default", "expand"),
         ("cleanup", BETTER, ROLLED_OUT, "remove_route", None),
+        ("cleanup", BETTER, ROLLED_BACK, "make_default", "expand"),
+        ("ab", EQUAL, Calls(quiet_days=Both(8, 8)), "keep_control", None),
         ("cleanup", WORSE, ROLLED_BACK, "remove_route", None),
         ("cleanup", WORSE, ROLLED_OUT, "roll_back", "roll_back"),
     ],

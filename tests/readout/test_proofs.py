@@ -31,6 +31,15 @@ def test_attributes_that_differ_at_entry_break_the_assignment(tmp_path):
     assert "The variations differ at entry" in said(result)
 
 
+@pytest.mark.parametrize(("is_by_account", "assignment"), [(True, "broken"), (False, "shown")])
+def test_many_small_accounts_that_are_assigned_as_a_whole_break_the_assignment(tmp_path, is_by_account, assignment):
+    play = Play(tmp_path, attributes=["account"])
+    for day, unit, variation, rate in better(play, count=1_200):
+        account = f"{play.rng.integers(60)} {variation if is_by_account else play.rng.integers(2)}"
+        play.call(day, unit, variation, rate, ran={"attributes": {"account": account}})
+    assert status(play.read(), "assignment") == assignment
+
+
 @pytest.mark.parametrize(
     ("mark", "share", "execution"),
     [("failed", 0.2, "broken"), ("cancelled", 0.2, "broken"), ("failed", 0.018, "not_shown")],
@@ -140,11 +149,12 @@ def test_rare_is_not_absent_but_many_rows_that_join_nothing_are(tmp_path, rows, 
     assert ("none of 200 refund events joins" in said(result)) == (proposal == "continue")
 
 
-def test_feedback_of_few_units_names_no_winner_and_pauses_nothing(tmp_path):
+@pytest.mark.parametrize("share", [0.2, 1])
+def test_feedback_of_few_units_names_no_winner_and_pauses_nothing(tmp_path, share):
     play = guarded(tmp_path, liked=metric("up", "proportion", "last", "increase", event="thumb"))
     for day, unit, variation, rate in better(play, count=3_000):
         play.call(day, unit, variation, rate)
-        if play.rng.random() < (0.2 if variation == "candidate" else 0.1):
+        if play.rng.random() < (share if variation == "candidate" else 0.1):
             play.send("outcomes", day + MINUTE, unit, variation, event="thumb", up=bool(play.rng.random() < rate))
     result = play.read()
     assert (result.proposal, row(result, "liked").verdict) == ("continue", "unfit")

@@ -97,6 +97,19 @@ def test_a_harmful_canary_is_stopped_before_any_window_has_ended(tmp_path):
     assert (result.proposal, row(result, "cost").verdict) == ("pause", "worse")
 
 
+@pytest.mark.parametrize("goal", ["increase", "decrease"])
+def test_a_canary_shows_harm_in_events_with_a_long_window(tmp_path, goal):
+    marked = metric(None, "proportion", "happened", goal, "7d", event="marked")
+    play = Play(
+        tmp_path, states=[("canary", 0)], metrics={"marked": marked}, primaryMetric="marked", guardrailMetrics=[]
+    )
+    for day, unit, variation in play.units(0, 3, 1_000, split(0.2)):
+        play.call(day, unit, variation)
+        if play.rng.random() < (0.6 if (variation == "control") == (goal == "increase") else 0.1):
+            play.send("outcomes", day + 0.01, unit, variation, event="marked")
+    assert play.read().proposal == "roll_back"
+
+
 def test_corrected_states_apply_to_the_past_and_are_marked(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 2, 800, gain=0.2)
@@ -128,6 +141,33 @@ def test_another_route_restarts_only_its_own_comparison(tmp_path):
     assert row(result).verdict == "better"
     assert row(result, variation="third").units > 1.8 * row(result).units
     assert "The comparison of candidate restarted" in said(result)
+
+
+def test_a_route_that_the_file_announces_early_counts_from_its_first_call(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 1, 300, gain=-0.3)
+    play.edit(prompt="p2")
+    play.traffic(1, 2, 300, gain=-0.3, ran={"promptVersion": "p1"})
+    play.traffic(2, 4, 600)
+    assert play.read().units["candidate"] == pytest.approx(300, abs=30)
+
+
+def test_a_route_that_the_file_does_not_know_is_not_expanded(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 4, 1_600, gain=0.2)
+    for day, unit, variation in play.units(4, 5, 200):
+        play.call(day, unit, variation, ran={"promptVersion": "p2"} if variation == "candidate" else {})
+    result = play.read()
+    assert (result.proposal, status(result, "execution")) == ("continue", "not_shown")
+
+
+def test_harm_stays_known_after_a_rollback_that_interrupts_every_window(tmp_path):
+    play = Play(tmp_path, metrics=BY_USER)
+    for day, user, bucket in play.visits(600, 0, 10, 0.5):
+        is_candidate = bucket < 0.5 and day < 2
+        play.call(day, user, "candidate" if is_candidate else "control", 0.1 if is_candidate else 0.7)
+    result = play.read()
+    assert (result.proposal, [harm.metric for harm in result.harms]) == ("pause", ["solved"])
 
 
 def test_correcting_the_name_of_a_route_restarts_nothing(tmp_path):
@@ -206,6 +246,9 @@ def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, i
     result = play.read()
     assert (result.next_step, row(result).is_final) == (step, not is_moved)
     assert (row(result).units + row(result).control_units == 800) == (not is_moved)
+    if not is_moved:
+        final = play.ask(f"""SELECT "solved, final analysis" FROM ({result.sql}) ORDER BY variation""")  # noqa: S608
+        assert [value for (value,) in final] == pytest.approx([row(result).value, row(result).control_value])
 
 
 def test_the_timeline_has_each_days_own_values_and_new_model_versions(tmp_path):

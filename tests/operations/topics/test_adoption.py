@@ -10,6 +10,7 @@ from deltalake import DeltaTable
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, Fenced, TopicsUnfit
 from operations.dead_letters.reading import Filter, read_letters
+from readout.unit.path import path_of
 from sinks.committing.commit import recover
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs
@@ -144,6 +145,15 @@ def test_lost_segments_become_gaps_and_block_no_query_of_facts(world: World, par
     world.work("everything")
     assert world.query(FACTS) == [(8, 8)]
     world.assert_sound()
+
+
+def test_a_unit_is_found_in_the_partitions_of_all_generations(world: World) -> None:
+    world.cluster.grow(5)
+    world.adoption().apply()
+    world.work("everything")
+    for (unit,) in world.query("SELECT unit_id FROM facts ORDER BY 1 LIMIT 8"):
+        [under] = path_of(world.lake, unit).flags
+        assert [(len(under.records),)] == world.query(f"SELECT count(*) FROM events WHERE unit_id = '{unit}'")  # noqa: S608 - our own IDs
 
 
 def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:

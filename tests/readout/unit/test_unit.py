@@ -1,9 +1,8 @@
 """`evidence unit`: the records of a unit, their fates, and whether the unit counts."""
 
 import json
-from collections.abc import Callable, Iterator
-from contextlib import closing
-from functools import partial
+from collections.abc import Callable
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +13,7 @@ from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
-from readout.unit.path import about_unknown, path_in, path_of
+from readout.unit.path import about_unknown, path_of
 from readout.unit.result import PathOfUnit
 from readout.unit.words import REASONS, headline
 from readout.web.unit import unit_page
@@ -22,7 +21,6 @@ from sinks.committing.commit import recover
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 from tests.readout.lakes import joined
 from tests.readout.unit.lakes import HOSTILE, written
@@ -53,9 +51,8 @@ def lake(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def path(lake: Path) -> Iterator[Callable[[str], PathOfUnit]]:
-    with closing(connect(lake)) as connection:
-        yield partial(path_in, connection)
+def path(lake: Path) -> Callable[[str], PathOfUnit]:
+    return cache(partial(path_of, lake))
 
 
 def run(lake: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> int:
