@@ -77,7 +77,7 @@ lock: venv ## regenerate the locks from pyproject.toml
 
 release: venv ## record the public interface and a lake, which later versions must keep supporting
 	RELEASE=1 $(BIN)/pytest tests/released tests/integration/test_json.py tests/readout/test_commands.py -k "keep or stay or saved"
-	$(BIN)/python -m tests.releases $$(git rev-parse --short=7 HEAD)
+	$(BIN)/python -m tests.releases $$($(BIN)/evidence --version | cut -d' ' -f2)
 
 $(BIN)/evidence: requirements-build.txt requirements-dev.txt pyproject.toml client/pyproject.toml
 	$(PYTHON) -m venv .venv

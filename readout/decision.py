@@ -47,6 +47,8 @@ _QUIET_DAYS: Final = 7
 _TIME_TO_REPAIR: Final = timedelta(days=7)
 """How long a test that has ended waits for a source that has stopped."""
 
+_GOOD: Final[Sequence[Verdict]] = ("better", "as_good")
+
 _HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
 """What shows harm without a comparison."""
 
@@ -192,6 +194,17 @@ class _Case:
     def _deciding(self) -> list[MetricRow]:
         return [row for row in self.assessment.rows.values() if row.role != "other"]
 
+    @property
+    def _has_gain(self) -> bool:
+        """Whether the primary metric is better, or as good while another one is better."""
+        primary = self.assessment.primary
+        is_any_better = any(row.verdict == "better" for row in self.assessment.rows.values())
+        return primary is not None and primary.verdict in _GOOD and is_any_better
+
+    @property
+    def _has_failed_final(self) -> bool:
+        return self.assessment.has_final and not self._has_gain
+
     def _waits(self) -> list[ReasonRow]:
         """Return what keeps the candidate from winning."""
         return [*self._unshown("assignment", "execution", "evidence", "control"), *self._metric_waits()]
@@ -208,12 +221,9 @@ class _Case:
             yield self.because("no_primary_metric", "The flag file has no primaryMetric, so nothing decides.")
             return
 
-        # As good is enough if something else is better; a primary metric is only as good within its own margin.
-        has_gain = any(row.verdict == "better" for row in assessment.rows.values())
-        good: Sequence[Verdict] = ("better", "as_good")
-        if primary.verdict not in good or not has_gain:
+        if not self._has_gain:
             yield from self._by_verdicts([primary])
-        yield from self._by_verdicts(row for row in self._deciding if row is not primary and row.verdict not in good)
+        yield from self._by_verdicts(row for row in self._deciding if row is not primary and row.verdict not in _GOOD)
 
         if lack := assessment.needed:
             units = f"{lack.units:,} of the {lack.minimum:,} {unit_name(assessment.contract.assignment_unit)}"
@@ -229,15 +239,14 @@ class _Case:
     def _ending(self, *, is_decided: bool) -> str | None:
         """Say why no new unit can change the result; None if one can."""
         assessment = self.assessment
-        primary = assessment.primary
         if is_decided:
             return "The test has ended."
         for name, is_running in zip(assessment.names, assessment.trial.calls.is_running, strict=True):
             if not is_running:
-                return f"{name} gets no traffic any more, so no new unit can count."
+                return f"{name} gets no traffic any more, so no new unit can count until traffic is split again."
         if (days := min(assessment.trial.calls.quiet_days)) >= _QUIET_DAYS:
             return f"The flag has had no traffic for {days} days."
-        if primary and primary.is_final and primary.verdict == "open":
+        if self._has_failed_final:
             return "The final analysis at the decision date is done."
         return None
 
@@ -245,9 +254,7 @@ class _Case:
         """Return whether units that have entered will still get values."""
         assessment = self.assessment
         last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
-        if last is None or (
-            assessment.primary and assessment.primary.is_final and assessment.primary.verdict == "open"
-        ):
+        if last is None or self._has_failed_final:
             return False
 
         for row in self._deciding:

@@ -3,7 +3,7 @@
 import math
 from bisect import bisect_left
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from contracts.comparison import Arm, half_width, tuned_to, units_needed
@@ -54,6 +54,8 @@ class Figures:
     units_a_day: float | None
     yields: Mapping[str, Yield] = field(default_factory=dict)
     """By metric; without an entry, each unit gives a value."""
+    values: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """By metric: the effective sample sizes of control and of a candidate today."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,19 +93,20 @@ class Plan:
 
 def figures_of(observed: Observed) -> Figures:
     """Return what a running test shows of its control, and how fast units come."""
-    arms, yields = {}, {}
+    arms, yields, values = {}, {}, {}
     for trial in [*observed.trials.values()][:1]:
         for name, seen in trial.metrics.items():
-            control = seen.overall.control
+            control, candidate = seen.overall
             if control.arm is None:
                 continue
             arms[name] = control.arm
+            values[name] = control.arm.count, candidate.arm.count if candidate.arm else 0
             yields[name] = Yield(control.known, control.known)
             if seen.arrivals is not None:
                 yields[name] = Yield(
                     control.known * seen.entered / max(sum(trial.units), 1), control.known * seen.arrivals
                 )
-    return Figures(arms, observed.units, sum(observed.per_day.values()) or None, yields)
+    return Figures(arms, observed.units, sum(observed.per_day.values()) or None, yields, values)
 
 
 def units_to_show(control: Arm, change: float, design: Design) -> int | None:
@@ -137,7 +140,7 @@ def plan(contract: Contract, figures: Figures, change: Margin | None = None) -> 
     A change that is no share of control is about proportions; other metrics keep their margin. The contract needs a
     control and another variation.
     """
-    shares = _shares(contract)
+    shares = _shares(contract, figures)
     metrics = tuple(_planned(metric, contract, shares, figures, change) for metric in contract.all_metrics)
     possible = [metric for metric in metrics if metric.units]
     slowest = max(possible, key=lambda metric: (metric.days or 0, metric.units), default=None)
@@ -173,9 +176,9 @@ def _planned(
     days = math.ceil(units / figures.units_a_day + metric.window_us / DAY) if units and figures.units_a_day else None
 
     today = None
-    values_today = round(arm.count / (1 - design.share))
-    if values_today >= units_needed(metric.kind) and scale:
-        today = smallest_change(arm, values_today, design) / scale
+    counts = figures.values.get(metric.name, (0, 0))
+    if min(counts) >= units_needed(metric.kind) and scale:
+        today = smallest_change(arm, sum(counts), replace(design, share=counts[1] / sum(counts))) / scale
     return PlannedMetric(metric.name, metric.kind, metric.quantile, wanted, arm.value, units, days, today)
 
 
@@ -187,10 +190,11 @@ def _units_for(values: float, gives: Yield, units_so_far: int) -> int | None:
     return math.ceil(units_so_far + lacking / gives.lately) if gives.lately else None
 
 
-def _shares(contract: Contract) -> dict[str, float]:
+def _shares(contract: Contract, figures: Figures) -> dict[str, float]:
     """Return the share of all units that each variation in the test gets: equal shares, unless control has one."""
     shares = dict(contract.allocation)
     if contract.control not in shares or len(shares) == 1:
-        shares = dict.fromkeys(contract.variations, 1.0)
+        running = [name for name in contract.variations if figures.units.get(name) or name == contract.control]
+        shares = dict.fromkeys(running if len(running) > 1 else contract.variations, 1.0)
     whole = sum(shares.values())
     return {name: share / whole for name, share in shares.items()}

@@ -36,8 +36,13 @@ def of_variation(readout: FullReadout, name: str) -> list[str]:
         return texts
     if step == "pause" and "worse" not in rules:
         return texts
-    if step == "exclude_segment" and readout.decision.scoped:
-        texts.append(f"Scoped action: {readout.decision.scoped.rstrip('.')}.")
+    if step == "exclude_segment":
+        scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
+        return [
+            *texts,
+            *scoped,
+            "To leave it out of the test, list it in exclusions; exposures must name it in segments.",
+        ]
     return [*texts, *_of_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
 
 
@@ -76,6 +81,8 @@ def _of_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: b
         yield f"As good on {name}, and better on {_with_change(better)}."
     elif primary.verdict == "as_good":
         yield f"As good on {name}, but not shown to be better."
+    elif primary.verdict == "too_few" and primary.effect is not None:
+        yield f"There are too few units for a verdict on {name} ({change(primary)} so far)."
     elif primary.effect is not None and not primary.problem and primary.verdict != "unfit":
         so_far = change(primary) if has_ended else f"{change(primary)} so far"
         yield f"No difference is shown on {name} ({so_far})."

@@ -115,11 +115,13 @@ def advice(readout: Readout) -> tuple[str, list[Advice]]:
 def _too_late(readout: FullReadout) -> list[str]:
     """Warn if a test that continues will not have its answer when it is to be decided on."""
     date, ready = readout.decision.date, _until(readout)
-    if readout.proposal != "continue" or date is None or ready is None or ready.date() <= date:
+    if readout.proposal != "continue" or date is None or any(reason.rule == "ended" for reason in readout.reasons):
         return []
     if date < readout.as_of.date():
-        return [f"The decision date, {day(date)}, has passed: move it, or begin the state decision."]
-    return [f"The answer will not be complete on {day(date)}, the decision date."]
+        return [f"The decision date, {day(date)}, has passed; the test goes on until the state decision begins."]
+    if ready and ready.date() > date:
+        return [f"The answer will not be complete on {day(date)}, the decision date."]
+    return []
 
 
 def _until(readout: FullReadout) -> datetime | None:

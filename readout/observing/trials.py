@@ -25,6 +25,7 @@ LATELY: Final = 7 * DAY
 """Before the last unit: the time that counts for how fast units come."""
 
 _SEGMENTS: Final = 20  # values of an attribute that are compared, the most frequent ones
+_NO_VALUE: Final = "(none)"  # the segment of the units that lack an attribute
 _POINTS: Final = 24  # of a metric over time
 _FEW_POINTS: Final = 4  # for a large test, since each point reads all units before it
 _FEWEST_LATELY: Final = 20  # units that show which route runs
@@ -111,9 +112,11 @@ class TrialReader:
     def _segments(self, measure: "_Measure") -> Iterator[Segment]:
         for attribute in self.population.attributes:
             columns = [group.attribute(attribute) for group in measure.cohort.groups]
-            values = columns[0].values
+            values = [_NO_VALUE if value is None else value for value in columns[0].values]
             units = np.sum([np.bincount(column.codes, minlength=len(values)) for column in columns], axis=0)
-            present = [code for code in np.flatnonzero(units).tolist() if values[code] is not None]
+            present = np.flatnonzero(units).tolist()
+            if [values[code] for code in present] == [_NO_VALUE]:
+                continue
             for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_SEGMENTS]:
                 rows = [np.flatnonzero(column.codes == code) for column in columns]
                 yield Segment(attribute, values[code], measure.pair(rows))

@@ -144,6 +144,17 @@ def test_the_final_analysis_decides_what_the_sequence_cannot():
         assert readout(with_metric(observed, "solved", final=final)).next_step == step
 
 
+def test_the_final_analysis_ends_a_test_that_is_only_as_good():
+    observed = in_state("ab", EQUAL, margins={"solved": 0.05})
+    final = observed.trials["candidate"].metrics["solved"].overall
+    assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
+
+
+def test_a_control_that_ran_another_route_proves_nothing():
+    observed = in_state("ab", BETTER)
+    assert rules(replace(observed, marks={"route_drift": {"control": 90_000}})) == [("route", None)]
+
+
 def test_a_dropped_candidate_keeps_its_result_but_not_the_headline():
     observed = observation({"fast": WORSE, "large": BETTER}, units=100_000)
     assert readout(observed).proposal == "roll_back"
