@@ -256,7 +256,7 @@ class Assessment:
 
     def _when(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have so many units more, at the present rate; None if unknown or too far."""
-        if not self.trial.periods or any(self.trial.calls.quiet_days):
+        if not self.trial.periods or max(self.trial.calls.quiet_days) > 2:  # noqa: PLR2004 - a weekend
             return None
         latest = self.trial.periods[-1]  # its split holds from now on
         own = latest.units if variation == self.names.candidate else latest.control_units

@@ -118,7 +118,7 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
     if entered is None:
         return replace(observed, notes=[*records.whereabouts(population)])
 
-    final_at = _final_analysis_at(history, context.releases, entered.since)
+    final_at = _final_analysis_at(history, context.releases, entered.since, now_us)
     return replace(
         observed,
         per_day={name: units_per_day(group, entered) for name, group in groups.items()},
@@ -130,7 +130,7 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
             for mark in ("answered", *INCIDENTS.values())
         },
         chosen_later=_chosen_later(history, entered.since),
-        sql=analyst_query(history, final_at if final_at and final_at < now_us else None),
+        sql=analyst_query(history, final_at),
         notes=[
             *timeline.describe_restarts(population),
             *timeline.describe_outages(history, entered),
@@ -172,8 +172,8 @@ def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> I
         yield f"No exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
 
 
-def _final_analysis_at(history: History, releases: Sequence[Release], first_unit: int) -> int | None:
-    """Return the decision date in µs, if it was stored before the first unit and has not been moved since."""
+def _final_analysis_at(history: History, releases: Sequence[Release], first_unit: int, now: int) -> int | None:
+    """Return the decision date in µs, if it has come, was stored before the first unit, and has not been moved."""
     dates = {
         version.contract.version: version.contract.experiment.decision_date
         for version in history.own_versions
@@ -184,12 +184,12 @@ def _final_analysis_at(history: History, releases: Sequence[Release], first_unit
     if not before:
         return None
 
-    date, *others = {dates[release.version] for release in own[own.index(before[-1]) :]} | {
-        dates[history.contract.version]
-    }
+    in_force = [*(release.version for release in own[own.index(before[-1]) :]), history.contract.version]
+    date, *others = {dates[version] for version in in_force}
     if date is None or others:
         return None
-    return to_microseconds(datetime.combine(date, time(), UTC))
+    midnight = to_microseconds(datetime.combine(date, time(), UTC))
+    return midnight if midnight <= now else None
 
 
 def _chosen_later(history: History, first_unit: int) -> list[str]:

@@ -165,7 +165,7 @@ def unknowns(readout: FullReadout) -> Iterator[Unknown]:
         elif not row.units or not row.control_units:
             known = f"after {day(readout.from_ + timedelta(seconds=row.window))}"
         else:
-            known = "in over a year" if row.allowed.amount else "never: name a margin"
+            known = "not within a year" if row.allowed.amount else "never: name a margin"
         yield Unknown(row, could_be, allowed, known)
 
 

@@ -171,7 +171,7 @@ class TrialReader:
     def _quiet_days(self, variation: str) -> int:
         traffic = self.population.history.traffic
         used = traffic.extent(traffic.of(variation)) or traffic.extent(traffic.calls > 0)
-        return max(int(self.population.horizon.by_partition.min()) - used.until, 0) // DAY if used else 0
+        return max(self.population.horizon.watermark - used.until, 0) // DAY if used else 0
 
 
 @dataclass(frozen=True)

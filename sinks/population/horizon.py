@@ -44,6 +44,8 @@ class Horizon:
 
     by_partition: Integers
     """The time up to which all events are in the lake."""
+    watermark: int
+    """Of the slowest partition. Windows that were closed early do not advance it."""
     by_table: Mapping[str, int]
     """The time of the newest row of each metric's table, which may be from last night."""
     unread: Mapping[str, str]
@@ -74,8 +76,16 @@ class Horizon:
             for metric in history.contract.all_metrics
             if isinstance(metric, Metric) and metric.window_us > DAY and metric.reads != "guardrail"
         }
-        complete_until = _complete_until(connection, history)
-        return cls(complete_until, by_table, unread, events_since or 0, facts_since or 0, by_unit, missing_days)
+        return cls(
+            by_partition=_complete_until(connection, history),
+            watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
+            by_table=by_table,
+            unread=unread,
+            events_since=events_since or 0,
+            facts_since=facts_since or 0,
+            by_unit=by_unit,
+            missing_days=missing_days,
+        )
 
     def known_until(self, metric: Metric, partitions: Integers) -> Integers | int:
         """Return up to when a metric's rows are complete for units in these partitions."""
