@@ -4,8 +4,9 @@ Uses a bootstrap over the units of earlier traffic, and none of the product's st
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 from typing import Final
 
 import numpy as np
@@ -15,7 +16,7 @@ from benchmarks.releases.scenario import AMPLE, DECISION_DAY, TEST_DAY, Scenario
 
 _DETECTABLE: Final = 1.96 + 0.84
 """Standard errors that a fixed-horizon test at a two-sided 5% detects with 80% power."""
-_RESAMPLES: Final = 100
+_RESAMPLES: Final = 50
 _SMALLEST: Final = 0.05
 
 
@@ -28,9 +29,13 @@ class Plan:
     """How many more calls a better candidate solves."""
 
 
-def plan_test(scenario: Scenario, earlier: Calls, rng: np.random.Generator) -> Plan:
-    """Return margins and a gain for which the test has ample units, or just enough for a fixed-horizon test."""
-    errors = _standard_errors(scenario, _first_windows(scenario, earlier), rng)
+def plan_test(scenario: Scenario, earlier: Sequence[Calls], rng: np.random.Generator) -> Plan:
+    """Return margins and a gain for which the test has ample units, or just enough for a fixed-horizon test.
+
+    `earlier` has several samples of traffic, because one gives only a rough standard error of a quantile.
+    """
+    estimates = [_standard_errors(scenario, _first_windows(scenario, calls), rng) for calls in earlier]
+    errors = {name: fmean(estimate[name] for estimate in estimates) for name in estimates[0]}
     ample = {name: _detectable(error, AMPLE) for name, error in errors.items()}
     if scenario.has_ample_units:
         return Plan(ample, ample["solved"])

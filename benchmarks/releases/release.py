@@ -43,7 +43,8 @@ class History:
 def prepare(scenario: Scenario, tails: Values | None = None) -> tuple[Plan, Services]:
     """Plan the test on earlier traffic, and return the plan with the services that will run it."""
     earlier_rng, rng = np.random.default_rng(scenario.seed).spawn(2)
-    plan = plan_test(scenario, draw_calls(scenario, earlier_rng, tails), earlier_rng)
+    earlier = [draw_calls(scenario, earlier_rng, tails) for _ in range(4)]
+    plan = plan_test(scenario, earlier, earlier_rng)
     return plan, Services(scenario, plan, draw_calls(scenario, rng, tails))
 
 
