@@ -205,12 +205,16 @@ class Assessment:
             if declared.verdict != "better":
                 overall = replace(overall, verdict=declared.verdict)
 
-        if seen.final is None or overall.verdict in {"better", "worse"}:
+        if seen.final is None or not self.has_final or overall.verdict in {"better", "worse"}:
             return seen.overall, overall
-        final = self._compare(seen.final, metric, replace(standard, level=self.budget.final, may_win=self.has_final))
-        if final.verdict == "too_few" or (overall.verdict == "as_good" and final.verdict not in {"better", "worse"}):
-            return seen.overall, overall
-        return seen.final, final
+
+        if metric.role == "primary":
+            final = self._compare(seen.final, metric, replace(standard, level=self.budget.final))
+            decides = final.verdict in {"better", "worse"} or overall.verdict == "open"
+        else:
+            final = self._compare(seen.final, metric, replace(standard, limit=self.budget.final_guardrail_limit))
+            decides = final.verdict == "as_good" and overall.verdict == "open"
+        return (seen.final, final) if decides else (seen.overall, overall)
 
     @property
     def _minimum_units(self) -> int:

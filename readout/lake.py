@@ -57,7 +57,9 @@ def observe(
     """
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
-        connection.execute(f"SET memory_limit = '{_MEMORY}'")
+        connection.execute(
+            f"SET memory_limit = '{_MEMORY}'; SET streaming_buffer_size = '100MB'; SET preserve_insertion_order = false"
+        )
         if newer:
             tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
             add_tables(connection, location_of(lake), tables)

@@ -89,7 +89,7 @@ class MetricSeen:
     declared: Pair | None = None
     """Without the periods whose split is not as declared; None if there are none."""
     final: Pair | None = None
-    """Of the units that entered by the decision date, once the final analysis of the primary metric is due."""
+    """Of the units that entered by the decision date, once its final analysis is due."""
     contrast: float = 1.0
     """The share of the candidate's calls that ran its route, minus that share among control's."""
     coverage: Coverage = Coverage()

@@ -37,7 +37,7 @@ class Level:
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """The error rates of a readout. All but `final` and `recent` hold over any number of looks."""
+    """The error rates of a readout. Those of a `Level` with `tuned_to` hold over any number of looks."""
 
     candidates: int
     metrics: int
@@ -60,12 +60,17 @@ class Budget:
 
     @property
     def guardrail_limit(self) -> Level:
-        """Of the bad end of a guardrail's interval: 5%, one-sided.
+        """Of the bad end of a guardrail's interval: 4%, one-sided.
 
         Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
         "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
         """
-        return self._shared(0.1)
+        return self._shared(0.1 if self.is_equal else 0.08)
+
+    @property
+    def final_guardrail_limit(self) -> Level:
+        """The same in the final analysis: 1%, one-sided."""
+        return Level(0.02 / max(self.candidates, 1))
 
     def segments(self, comparisons: int) -> Level:
         return self._shared(0.01, comparisons)

@@ -340,13 +340,15 @@ def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage:
     rows.create_view("segments")
     connection.execute("USE memory.main")
 
-    # No event below it is open, so that a look for decided ones need not read older files.
+    # No event before this offset or this time is open, so that a search for decided ones reads no older files.
     offsets = [first for _, segment in snapshot.segments for first, _ in segment.offsets.values()]
     if any(segment.has_carried for _, segment in snapshot.segments):
         offsets.append(0)
     generation = max((manifest.generation for manifest in snapshot.manifests), default=1)
     connection.execute(f"SET VARIABLE generation = {generation}")
     connection.execute(f"SET VARIABLE first_live_offset = {min(offsets, default=2**62)}::BIGINT")
+    first_time = min((segment.min_event_time for _, segment in snapshot.segments), default=0)
+    connection.execute(f"SET VARIABLE first_live_time = make_timestamptz({first_time}::BIGINT)")
 
 
 def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:

@@ -20,7 +20,7 @@ def analyst_query(history: History, final_at: int | None) -> str:
     for metric in ordered(contract):
         parts = [quoted(columns[part.name]) for part in metric.parts]
         selected.append(f"{_aggregate(metric, *parts)} AS {quoted(metric.name)}")
-        if metric.role == "primary" and final_at is not None:
+        if metric.role != "other" and final_at is not None:
             selected.append(
                 f"{_aggregate(metric, *parts, before=final_at)} AS {quoted(f'{metric.name}, final analysis')}"
             )

@@ -17,6 +17,7 @@ Rows = slice | Integers
 
 EVERY_UNIT: Final = slice(None)
 
+_BLOCK: Final = 2**15  # units whose intermediate results fit the processor's cache
 _ERRORS: Final = np.array(RUNGS)
 
 
@@ -35,7 +36,7 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
 
     due_weights = _only(weights, is_due)
     weights, total = _only(weights, has_value), _only(total, has_value)
-    known = float(weights.sum() / due_weights.sum())
+    known = 1.0 if len(weights) == units else float(weights.sum() / due_weights.sum())
     may_be_negative = bool(total.min() < 0)
 
     if quantile is None:
@@ -78,9 +79,12 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
     if size is None and total.min() == total.max():
         value = float(total[0])  # exactly, so that equal constants do not differ by rounding
 
-    residuals = total - (value if size is None else value * size)
-    residuals *= weights
-    squared_error = _dot(residuals, residuals) / denominator**2 * len(total) / max(len(total) - 1, 1)
+    squares = 0.0
+    for start in range(0, len(total), _BLOCK):
+        block = slice(start, start + _BLOCK)
+        residuals = weights[block] * (total[block] - (value if size is None else value * size[block]))
+        squares += _dot(residuals, residuals)
+    squared_error = squares / denominator**2 * len(total) / max(len(total) - 1, 1)
     count = max(round(_effective_size(weights)), 1)
     return Arm(count, *np.nan_to_num([value, squared_error * count]).tolist())
 

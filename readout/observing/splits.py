@@ -64,8 +64,10 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocatio
     used = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
     not_over = [number for number, span in used.items() if span.until > period.since] or [len(allocations) - 1]
     in_force = [number for number in not_over if number in used and used[number].since < period.until] or not_over[:1]
+    before = max((number for number in used if number < min(in_force)), default=0)
+    after = min((number for number in used if number > max(in_force)), default=len(allocations))
 
-    for allocation in allocations[max(min(in_force) - 1, 0) : max(in_force) + 2]:
+    for allocation in allocations[before : after + 1]:
         shares = [allocation.shares.get(name, 0) for name in cohort.names]
         if not all(shares):
             continue

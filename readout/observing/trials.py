@@ -15,9 +15,9 @@ from readout.observing.samples import EVERY_UNIT, Rows, sample_of, share_of
 from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
 from readout.result import PeriodRow
-from sinks.formats.arrays import Integers, is_first
+from sinks.formats.arrays import Booleans, Integers, is_first
 from sinks.population.cohort import Both, Cohort, Floats, Values, is_awaited
-from sinks.population.entries import Group
+from sinks.population.entries import Group, Percentages
 from sinks.population.population import PHASE, RECENT, Population
 from sinks.population.traffic import ALWAYS, Span
 
@@ -27,7 +27,7 @@ LATELY: Final = 7 * DAY
 _SEGMENTS: Final = 20  # values of an attribute that are compared, the most frequent ones
 _NO_VALUE: Final = "(none)"  # the segment of the units that lack an attribute
 _POINTS: Final = 24  # of a metric over time
-_FEW_POINTS: Final = 4  # for a large test, since each point reads all units before it
+_FEW_POINTS: Final = 2  # for a large test, since each point reads all units before it
 _FEWEST_LATELY: Final = 20  # units that show which route runs
 _LARGE: Final = 2_000_000
 
@@ -72,17 +72,20 @@ class TrialReader:
         cohort = self._cohort_of(PHASE, metric.unit)
         measured = cohort.measure(metric, so_far=self.population.is_provisional)
         measure = _Measure(cohort, measured.values, metric.quantile)
+        overall = measure.pair()
         seen = MetricSeen(
-            overall=measure.pair(),
+            overall=overall,
             declared=self._declared(measure),
             contrast=_contrast(measure, metric),
             coverage=coverage_of(self.population, cohort, metric, measured),
-            trend=[*_trend(measure)],
+            trend=[*_trend(measure, overall)],
         )
         if metric.unit:
             seen = replace(seen, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
         if metric.role == "primary":
-            seen = replace(seen, days=_days_with_values(measure), final=self._final(measure, metric, seen.coverage))
+            seen = replace(seen, days=_days_with_values(measure))
+        if metric.role != "other":
+            seen = replace(seen, final=self._final(measure, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
             seen = replace(seen, segments=[*self._segments(measure)])
         if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
@@ -148,8 +151,8 @@ class TrialReader:
         return Calls(
             unanswered=MetricSeen(_Measure(cohort, _unanswered(cohort)).pair(), recent=self._recent(None, _unanswered)),
             rates={name: share_of(is_marked, weights) for name, is_marked in marks.items()},
-            own_route=_weighted_mean(self._ran_own_route(group), weights),
-            control_route=_weighted_mean(group.ran(cohort.names.control, history.contract.window_us), weights),
+            own_route=_share(self._ran_own_route(group), weights),
+            control_route=_share(group.ran(cohort.names.control, history.contract.window_us), weights),
             own_route_lately=self._own_route_lately(),
             is_running=Both(*map(self._is_running, cohort.names, cohort.stops)),
             quiet_days=Both(*map(self._quiet_days, cohort.names)),
@@ -157,11 +160,11 @@ class TrialReader:
 
     def _own_route_lately(self) -> float:
         group = self._cohort_of(next(iter(RECENT)), None).groups.candidate
-        return round(float(self._ran_own_route(group).mean()), 9) if len(group) >= _FEWEST_LATELY else 1.0
+        return round(float(self._ran_own_route(group).mean()) / 100, 9) if len(group) >= _FEWEST_LATELY else 1.0
 
-    def _ran_own_route(self, group: Group) -> Floats:
-        shares = group.ran(self.candidate, self.population.history.contract.window_us)
-        return np.where(group["route_drift"], 0, shares)
+    def _ran_own_route(self, group: Group) -> Percentages:
+        percentages = group.ran(self.candidate, self.population.history.contract.window_us)
+        return np.where(group["route_drift"], np.uint8(0), percentages)
 
     def _is_running(self, variation: str, stops: Sequence[Span]) -> bool:
         allocation = self.population.history.contract.allocation if self.population.phase == "ab" else None
@@ -210,29 +213,35 @@ def entry_span(groups: Sequence[Group]) -> Span | None:
     return Span(min(int(each[0]) for each in times), max(int(each[-1]) for each in times) + 1)
 
 
-def _trend(measure: _Measure) -> Iterator[Point]:
+def _trend(measure: _Measure, overall: Pair) -> Iterator[Point]:
     groups = measure.cohort.groups
     span = entry_span(groups)
     if span is None or not measure.cohort.is_concurrent:
         return
     points = _FEW_POINTS if sum(map(len, groups)) > _LARGE else _POINTS
-    for number in range(1, points + 1):
+    for number in range(1, points):
         until = span.since + span.length * number // points
         yield Point(to_datetime(until), measure.pair([group.rows_in(Span(0, until)) for group in groups]))
+    yield Point(to_datetime(span.until), overall)
 
 
 def _contrast(measure: _Measure, metric: Metric | Ratio) -> float:
     """Return by how much more the candidate's units ran its route than control's, in the metric's own window."""
     cohort = measure.cohort
     control, candidate = (
-        _weighted_mean(group.ran(cohort.names.candidate, metric.window_us), weights * values.is_due)
+        _share(group.ran(cohort.names.candidate, metric.window_us), weights, values.is_due)
         for group, weights, values in zip(cohort.groups, cohort.weights, measure.values, strict=True)
     )
     return round(candidate - control, 6) if measure.values.candidate.is_due.any() else 1.0
 
 
-def _weighted_mean(values: np.ndarray, weights: np.ndarray) -> float:
-    return round(float(np.average(values, weights=weights)), 9) if weights.any() else 0.0
+def _share(percentages: Percentages, weights: Floats, is_counted: Booleans | None = None) -> float:
+    """Return the weighted mean of the units' percentages, from 0 to 1."""
+    if len(percentages) and percentages.min() == percentages.max():  # the usual case
+        return int(percentages[0]) / 100
+    if is_counted is not None:
+        weights = weights * is_counted
+    return round(float(np.average(percentages, weights=weights)) / 100, 9) if weights.any() else 0.0
 
 
 def _unanswered(cohort: Cohort) -> Both[Values]:

@@ -122,8 +122,11 @@ class ReleasePlots:
 
     @property
     def time_ticks(self) -> list[Tick]:
-        every = math.ceil(len(self._days) / _TIME_TICKS)
-        times = [day.at for day in self._days[::every]]
+        times = [day.at for day in self._days]
+        midnights = [time for time in times if not time.hour]
+        if len(midnights) > 1:
+            times = midnights
+        times = times[:: math.ceil(len(times) / _TIME_TICKS)]
         return [Tick(self._x(time), f"{time:%H:%M}" if time.hour else f"{time.day} {time:%b}") for time in times]
 
     def states(self) -> Iterator[Stretch]:

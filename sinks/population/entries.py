@@ -6,6 +6,7 @@ A unit enters at its first exposure, whichever metric window of the join that be
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final, Self
 
 import duckdb
@@ -20,6 +21,8 @@ from sinks.population.routes import drift_condition, route_tests
 from sinks.population.traffic import Span
 from sinks.query.metrics import EventName, Source, sources_of
 from sinks.query.templates import render
+
+Percentages = npt.NDArray[np.uint8]
 
 _BATCH: Final = 500_000
 
@@ -76,7 +79,7 @@ class Entries:
         rows = np.flatnonzero(is_member)
         if len(rows) and rows[-1] - rows[0] == len(rows) - 1:  # a slice copies nothing
             return Group(self, slice(int(rows[0]), int(rows[-1]) + 1))
-        return Group(self, rows)
+        return Group(self, rows.astype(np.int32))
 
 
 @dataclass(frozen=True)
@@ -92,7 +95,7 @@ class Group:
     def __getitem__(self, column: str) -> Any:  # noqa: ANN401 - the type depends on the column
         return _take(self.entries.columns[column], self.rows)
 
-    @property
+    @cached_property
     def entered_at(self) -> Integers:
         times: Integers = self["entered_at"]
         return times
@@ -106,10 +109,10 @@ class Group:
         values: Coded = self[f"attribute_{self.entries.query.attributes.index(name)}"]
         return values
 
-    def ran(self, variation: str, window: int) -> npt.NDArray[np.float64]:
-        """Return the share of each unit's calls in a metric window that ran a variation's route."""
-        percent = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
-        return np.asarray(percent / 100)
+    def ran(self, variation: str, window: int) -> Percentages:
+        """Return how many of each unit's calls in a metric window ran a variation's route."""
+        percentages: Percentages = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
+        return percentages
 
 
 def _sources(history: History, query: EntryQuery) -> list[Source]:

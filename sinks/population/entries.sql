@@ -30,7 +30,18 @@ END
 
 {# Subqueries rather than CTEs, which DuckDB would read once with the columns that any of their uses needs. #}
 {% set closed %}(FROM source.facts WHERE flag_key = {{ flag }} {{ of_unit }}) AS closed{% endset %}
-{% set records %}(FROM source.records WHERE flag_key = {{ flag }} AND dated_at >= {{ since }} {{ of_unit }}) AS records{% endset %}
+{% set all_records %}FROM source.records WHERE flag_key = {{ flag }} AND dated_at >= {{ since }} {{ of_unit }}{% endset %}
+{% set records %}
+{% if uses_facts %}
+(
+    {{ all_records }} AND window_start IS NULL
+    UNION ALL
+    FROM ({{ all_records }} AND window_start IS NOT NULL) SEMI JOIN revisited USING (unit_id)
+) AS records
+{% else %}
+({{ all_records }}) AS records
+{% endif %}
+{% endset %}
 
 {# A number with one bit for each variation. #}
 {% macro bit_of(variation) -%}
@@ -70,6 +81,10 @@ uncached AS MATERIALIZED (
     SELECT hash(unit_id) FROM events WHERE flag_key = {{ flag }} AND cancelled
     UNION ALL
     SELECT hash(unit_id) {{ metrics.flagless_events(events) }}
+),
+revisited AS MATERIALIZED (
+    -- A row is such a unit with a fact. Without any, no file of closed events is read.
+    SELECT DISTINCT unit_id FROM {{ closed }} SEMI JOIN uncached ON hash(unit_id) = unit_hash
 ),
 {% endif %}
 exposures AS (
@@ -134,9 +149,6 @@ judged AS (
         , source.value_of(attributes, {{ name | literal }}) AS attribute_{{ loop.index0 }}
         {% endfor %}
     FROM exposures
-    {% if uses_facts %}
-    SEMI JOIN uncached ON hash(unit_id) = unit_hash
-    {% endif %}
     WHERE NOT {{ is_offline }}
 ),
 calls AS MATERIALIZED (
@@ -200,7 +212,7 @@ entered AS MATERIALIZED (
     FROM openers
     JOIN histories USING (number)
 ),
-{{ metrics.measure(events, "entered", "number", flag_key, since, "variations & " ~ bit_of("named") ~ " > 0", is_offline, lists=true) }},
+{{ metrics.measure(events, "entered", "number", flag_key, since, "variations & " ~ bit_of("named") ~ " > 0", is_offline, lists=true, records=records) }},
 entries AS (
     SELECT
         * EXCLUDE (number, variations, has_outcome, has_mismatch),

@@ -40,6 +40,7 @@ class Allocation(NamedTuple):
 
     shares: Mapping[str, float]
     used: Span | None
+    """None if the test never ran under it, as under the split of a canary."""
 
 
 @dataclass(frozen=True)
@@ -138,9 +139,9 @@ class History:
         """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
         allocations: list[Allocation] = []
         for version in self.own_versions if self.contract.allocation else ():
-            if version.contract != self.contract and not _was_in_test(version):
-                continue
             shares, used = version.contract.allocation, version.used
+            if version.contract != self.contract and not _was_in_test(version):
+                used = None
             if allocations and allocations[-1].shares == shares:
                 used = _hull(allocations.pop().used, used)
             if shares:

@@ -56,8 +56,9 @@ Defines the relation source.name, in which a row is an entry that has any readin
 `entries` has unit_id, entered_at and the columns `key`. `is_exposed` says whether the entry's unit was exposed to the
 variation `named`; outcomes of other variations do not count. Neither do rows whose event_time `is_left_out`. Events
 before `since` were deleted. With `lists`, a metric with `aggregate: each` is the list of its readings.
+`records` has at least the events of the entries.
 #}
-{% macro measure(source, entries, key, flag_key, since, is_exposed="true", is_left_out="false", lists=false) %}
+{% macro measure(source, entries, key, flag_key, since, is_exposed="true", is_left_out="false", lists=false, records="source.records") %}
 {{ source.name }}_rows AS (
     -- A row is an event or a row of a table, with its value for each metric that reads it.
     {% if source.table %}
@@ -81,7 +82,7 @@ before `since` were deleted. With `lists`, a metric with `aggregate: each` is th
         {% for column in source.columns %}
         , CASE WHEN {{ is_read(column) }} THEN {{ reading(column, 'source.value_of("values", ' ~ (column.metric.field or "") | literal ~ ")") }} END
         {% endfor %}
-    FROM source.records
+    FROM {{ records }}
     WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' AND dated_at >= {{ since }}
     UNION ALL
     -- A fact stands in for its deleted events.

@@ -79,7 +79,7 @@ CREATE MACRO source.value_of(entries, name) AS list_filter(entries, lambda entry
 CREATE VIEW source.open_events AS
 WITH decided AS (
     SELECT generation, topic, partition AS record_partition, "offset"
-    FROM events WHERE "offset" >= getvariable('first_live_offset')
+    FROM events WHERE "offset" >= getvariable('first_live_offset') AND event_time >= getvariable('first_live_time')
     UNION ALL
     SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
 ),
@@ -131,15 +131,15 @@ without_fact AS (
     FROM source.unjoined_records
 ),
 every_record AS (
-    SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values") FROM events
+    SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"), window_start AS dated_at
+    FROM events
     UNION ALL BY NAME
-    FROM without_fact ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
+    SELECT *, event_time AS dated_at FROM without_fact ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, attributes, segments, assignment_unit,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
-    window_start,
-    coalesce(window_start, event_time) AS dated_at,
+    window_start, dated_at,
     CASE
         WHEN event_id IS NOT NULL THEN hash(kind, event_id)
         WHEN checksum IS NOT NULL THEN hash(kind, event_time, checksum)

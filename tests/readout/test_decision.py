@@ -144,6 +144,14 @@ def test_the_final_analysis_decides_what_the_sequence_cannot():
         assert readout(with_metric(observed, "solved", final=final)).next_step == step
 
 
+def test_the_final_analysis_also_decides_the_guardrails():
+    observed = in_state("decision", BETTER, units=10_000, margins={"reopened": 0.011, "refunds": 0.05})
+    assert readout(observed).next_step == "keep_control"
+    for name, seen in observed.trials["candidate"].metrics.items():
+        observed = with_metric(observed, name, final=seen.overall)
+    assert readout(observed).next_step == "make_default"
+
+
 def test_the_final_analysis_ends_a_test_that_is_only_as_good():
     observed = in_state("ab", EQUAL, margins={"solved": 0.05})
     final = observed.trials["candidate"].metrics["solved"].overall

@@ -52,6 +52,15 @@ def test_an_undeclared_split_breaks_the_assignment_once_it_lasts(tmp_path, days,
     assert status(result, "assignment") == assignment
 
 
+def test_a_test_that_begins_in_the_file_hours_before_the_flag_service_is_split_as_declared(tmp_path):
+    play = Play(tmp_path, states=[("canary", 0)], allocation=split(0.1))
+    play.traffic(0, 1, 400, split(0.1))
+    play.edit(states=[("canary", 0), ("ab", 1)], allocation=split(0.5))
+    play.traffic(1, 1.5, 400, split(0.1))
+    play.traffic(1.5, 2, 400)
+    assert status(play.read(), "assignment") == "shown"
+
+
 def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_path):
     play = Play(tmp_path, states=[("internal", 0)], allocation=split(1))
     play.traffic(0, 2, 1_000, split(0.2))
