@@ -31,8 +31,11 @@ from sinks.storage import location_of, open_storage
 from sinks.views import reading
 from sinks.warehouse.views import add_tables
 
-_MEMORY: Final = "900MB"
-"""What DuckDB may use before it spills to disk."""
+_SETTINGS: Final = """
+    SET memory_limit = '900MB';  -- beyond it, DuckDB spills to disk
+    SET streaming_buffer_size = '100MB';  -- so that it keeps working while Python takes the entries
+    SET preserve_insertion_order = false;
+"""
 
 _MOST_ATTRIBUTES: Final = 8
 """That form segments, if the flag file lists none."""
@@ -57,9 +60,7 @@ def observe(
     """
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
-        connection.execute(
-            f"SET memory_limit = '{_MEMORY}'; SET streaming_buffer_size = '100MB'; SET preserve_insertion_order = false"
-        )
+        connection.execute(_SETTINGS)
         if newer:
             tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
             add_tables(connection, location_of(lake), tables)
