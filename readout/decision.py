@@ -160,7 +160,7 @@ class _Case:
         reasons = waits or self._gains()
         if state == "cleanup" and self.is_current:
             loser = self.assessment.names.candidate if waits else self.assessment.names.control
-            reasons = [self.because("still_runs", f"{loser} has still had calls in the last day."), *reasons]
+            reasons = [self.because("still_runs", f"The route of {loser} has still run in the last day."), *reasons]
 
         if state == "offline" and not is_decided:
             return Advice(None, reasons)

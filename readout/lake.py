@@ -100,6 +100,7 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
         epoch=history.epoch,
         as_of=now.astimezone(UTC),
         contract=contract.text,
+        routes=dict(contract.variations),
         phase=history.phase_at(now_us),
         signals=[*_signals(history, context, now_us)],
         is_superseded=history.span.until != ALWAYS.until,

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Final, get_args
 
 from contracts.comparison import Arm
-from contracts.flags import Contract, Metric, Ratio, Role
+from contracts.flags import Contract, Metric, Ratio, Role, Route
 from readout.result import ExperimentRow, PeriodRow, Timeline
 from sinks.population.cohort import Both
 from sinks.population.history import Phase
@@ -131,7 +131,7 @@ class Calls:
     is_running: Both[bool] = Both(control=True, candidate=True)  # noqa: RUF009 - immutable
     """Whether each still gets traffic."""
     quiet_days: Both[int] = Both(0, 0)  # noqa: RUF009 - immutable
-    """For how many whole days each has had no call, as far as workers have read."""
+    """For how many whole days nothing has run the route of each, as far as workers have read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +186,8 @@ class Observed:
     as_of: datetime
     contract: str
     """The text of the flag file."""
+    routes: Mapping[str, Route] = field(default_factory=dict)
+    """What the variations ran, which the flag file no longer says after a cleanup."""
     phase: Phase = "ab"
     units: Mapping[str, int] = field(default_factory=dict)
     """Those that entered the phase, by variation; control is first."""

@@ -29,6 +29,7 @@ _LARGEST: Final = 1e60
 def readout(observed: Observed) -> Readout:
     """Return the readout of a flag: `FullReadout`, unless there is nothing to compare yet."""
     contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
+    contract = replace(contract, variations=observed.routes or contract.variations)
     outline = _outline(contract, observed)
     if outline.missing or contract.control is None:
         return outline

@@ -1,5 +1,7 @@
 """Reduces the weighted values of units to a `Sample`. Errors are clustered by unit."""
 
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 import numpy as np
@@ -7,10 +9,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.comparison import Arm, weighted_quantile
-from readout.observed import Sample
+from readout.observed import Pair, Sample
 from readout.statistics import RUNGS, quantile_reach
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.cohort import Floats, Values
+from sinks.population.cohort import Both, Cohort, Floats, Values
+from sinks.population.traffic import Span
 
 Rows = slice | Integers
 """Some units of a group."""
@@ -19,6 +22,27 @@ EVERY_UNIT: Final = slice(None)
 
 _BLOCK: Final = 2**15  # units whose intermediate results fit the processor's cache
 _ERRORS: Final = np.array(RUNGS)
+
+
+@dataclass(frozen=True)
+class Sampler:
+    """Takes samples of a metric in a cohort."""
+
+    cohort: Cohort
+    values: Both[Values]
+    quantile: float | None = None
+
+    def pair(self, rows: Sequence[Rows] = (EVERY_UNIT, EVERY_UNIT)) -> Pair:
+        sides = zip(self.values, self.cohort.weights, rows, strict=True)
+        return Both(*(sample_of(values, weights, self.quantile, own) for values, weights, own in sides))
+
+    def without(self, spans: Sequence[Span]) -> "Sampler":
+        """Leave out the units that entered in these spans."""
+        kept = Both(*(replace(values, is_due=values.is_due.copy()) for values in self.values))
+        for group, values in zip(self.cohort.groups, kept, strict=True):
+            for span in spans:
+                values.is_due[group.rows_in(span)] = False
+        return replace(self, values=kept)
 
 
 @np.errstate(over="ignore", invalid="ignore")  # values that are too large are an error of the comparison

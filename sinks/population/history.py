@@ -15,7 +15,7 @@ import numpy as np
 
 from contracts.errors import UnknownExperiment, UnknownFlag
 from contracts.flag_files import State
-from contracts.flags import Contract, unit_kind
+from contracts.flags import Contract, Route, unit_kind
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.formats.arrays import Booleans
 from sinks.population.traffic import ALWAYS, Span, Traffic
@@ -50,7 +50,7 @@ class History:
     versions: Sequence[Version]
     """All versions of the flag file, of any experiment, oldest first."""
     contract: Contract
-    """The newest version of this experiment."""
+    """The newest version of this experiment, with its `tested_routes`."""
     traffic: Traffic
 
     @classmethod
@@ -79,7 +79,8 @@ class History:
         versions = [
             Version(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in contracts
         ]
-        return cls(versions, _newest(versions, experiment), traffic)
+        history = cls(versions, _newest(versions, experiment), traffic)
+        return replace(history, contract=replace(history.contract, variations=history.tested_routes()))
 
     def as_of(self, version: str) -> Self:
         """Return the history as a version of the flag file interprets it."""
@@ -109,8 +110,23 @@ class History:
         is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
         is_other_unit = traffic.version.paired(traffic.unit).where(self._is_replaced_unit)
         is_outdated = (self._ran_replaced_route & is_compared) | is_other_unit
-        before = traffic.extent(is_outdated & self.span.contains(traffic.last))
+        before = traffic.extent(is_outdated & self._test.contains(traffic.last))
         return before.until if before else self.span.since
+
+    def tested_routes(self) -> dict[str, Route]:
+        """Return the routes of the current flag file, except for what a cleanup has removed or replaced."""
+        routes = dict(self.contract.variations)
+        tested = [each.contract for each in self.own_versions if each.used and each.used.since < self._test.until]
+        has_ended = self.traffic.last.max(initial=0) >= self._test.until
+        is_of_test = self._test.contains(self.traffic.last)
+
+        for contract in reversed(tested):
+            for name, route in contract.variations.items():
+                calls = self.traffic.of(name) & is_of_test
+                was_replaced = has_ended and contract is tested[-1] and (calls & self._ran_replaced_route).any()
+                if was_replaced or (name not in routes and calls.any()):
+                    routes[name] = route
+        return routes
 
     def route_since(self, variation: str) -> int:
         """Return when a variation first ran its present route, if it ran another before; else 0."""
@@ -162,6 +178,13 @@ class History:
                 takes_part = has_calls and not is_for_rollbacks
             if takes_part and name != self.contract.control:
                 yield name
+
+    @cached_property
+    def _test(self) -> Span:
+        """The time of the experiment, up to the end of its A/B test."""
+        tests = self.during(["ab"])
+        is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}
+        return Span(self.span.since, tests[-1].until) if is_over else self.span
 
     def _position(self, contract: Contract) -> int:
         return max(number for number, version in enumerate(self.versions) if version.contract == contract)

@@ -73,6 +73,7 @@ class Play:
             name: {"modelRoute": model, "promptVersion": prompt if name == "candidate" else "p1"}
             for name, model in MODELS.items()
         }
+        routes = {name: route for name, route in (routes | fields.pop("routes", {})).items() if route}
         assignment = {"unit": "user", "exclusions": fields.pop("exclusions")}
         flag = {"key": "route", "type": "json", "variations": routes, "assignment": assignment}
         return load_contract(json.dumps({"flag": flag, "experiment": fields}), "route.yaml")

@@ -99,6 +99,21 @@ def test_each_state_compares_its_own_units(tmp_path):
     ]
 
 
+@pytest.mark.parametrize(
+    ("routes", "winner"),
+    [({"control": None}, "candidate"), ({"control": {"modelRoute": MODELS["candidate"]}}, "control")],
+    ids=["control is removed", "control gets the winner's route"],
+)
+def test_the_result_survives_a_cleanup_of_the_flag_file(tmp_path, routes, winner):
+    play = Play(tmp_path, states=[("ab", 0), ("cleanup", 3)])
+    play.traffic(0, 3, 1_500, gain=0.2)
+    play.edit(routes=routes, allocation={winner: 1})
+    play.traffic(3, 5, 300, {winner: 1}, ran={"modelRoute": MODELS["candidate"]})
+    result = play.read()
+    assert (row(result).verdict, sum(result.units.values())) == ("better", 1_500)
+    assert result.next_step == "remove_route"
+
+
 def test_a_harmful_canary_is_stopped_before_any_window_has_ended(tmp_path):
     play = Play(tmp_path, states=[("canary", 0)], metrics=BY_USER)
     play.traffic(0, 1, 2_000, split(0.1), cost=3)

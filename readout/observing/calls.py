@@ -1,0 +1,99 @@
+"""What became of a cohort's calls: which routes they ran, whether they were answered, and whether they go on."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import DAY
+from contracts.flags import Metric, Ratio
+from readout.observed import Calls, MetricSeen, Pair
+from readout.observing.samples import Sampler, share_of
+from sinks.formats.arrays import Booleans
+from sinks.population.cohort import Both, Cohort, Floats, Values
+from sinks.population.entries import Group, Percentages
+from sinks.population.population import Population
+from sinks.population.traffic import ALWAYS, Span
+
+_FEWEST_LATELY: Final = 20  # units that show which route runs
+
+
+def read_calls(population: Population, cohort: Cohort, recent: Mapping[str, Cohort]) -> Calls:
+    """Return the calls of the compared phase, and of recent traffic; its shortest scope is first."""
+    group, weights = cohort.groups.candidate, cohort.weights.candidate
+    marks = {
+        "fallback": group["fallback"],
+        "failure": group["failed"],
+        "unanswered": group["failed"] | group["cancelled"],
+    }
+    unanswered_lately = {scope: _unanswered(own) for scope, own in recent.items() if own.is_concurrent}
+
+    ran_lately = _ran_own_route(next(iter(recent.values())))
+    own_route_lately = _share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= _FEWEST_LATELY else 1.0
+    stops = zip(cohort.names, cohort.stops, strict=True)
+    return Calls(
+        unanswered=MetricSeen(_unanswered(cohort), recent=unanswered_lately),
+        rates={name: share_of(is_marked, weights) for name, is_marked in marks.items()},
+        own_route=_share(_ran_own_route(cohort), weights),
+        control_route=_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
+        own_route_lately=own_route_lately,
+        is_running=Both(*(_is_running(population, name, own) for name, own in stops)),
+        quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
+    )
+
+
+def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
+    """Return by how much more the candidate's units ran its route than control's, in the metric's own window."""
+    cohort = sampler.cohort
+    if not all(values.is_due.any() for values in sampler.values):
+        return 1.0
+    control, candidate = (
+        _share(group.ran(cohort.names.candidate, metric.window_us), weights, values.is_due)
+        for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
+    )
+    return round(candidate - control, 6)
+
+
+def _ran_own_route(cohort: Cohort) -> Percentages:
+    group = cohort.groups.candidate
+    percentages = group.ran(cohort.names.candidate, cohort.history.contract.window_us)
+    return np.where(group["route_drift"], np.uint8(0), percentages)
+
+
+def _share(percentages: Percentages, weights: Floats, is_counted: Booleans | None = None) -> float:
+    """Return the weighted mean of the units' percentages, from 0 to 1."""
+    if len(percentages) and percentages.min() == percentages.max():  # the usual case
+        return int(percentages[0]) / 100
+    if is_counted is not None:
+        weights = weights * is_counted
+    return round(float(np.average(percentages, weights=weights)) / 100, 9) if weights.any() else 0.0
+
+
+def _unanswered(cohort: Cohort) -> Pair:
+    """Return the share of calls that failed or were cancelled."""
+
+    def values_of(group: Group) -> Values:
+        unanswered = group["unanswered"].astype(float)
+        return Values(np.ones(len(group), bool), unanswered > 0, unanswered, group["calls"].astype(float))
+
+    return Sampler(cohort, Both(*map(values_of, cohort.groups))).pair()
+
+
+def _is_running(population: Population, variation: str, stops: Sequence[Span]) -> bool:
+    allocation = population.history.contract.allocation if population.phase == "ab" else None
+    has_stopped = bool(stops) and stops[-1].until == ALWAYS.until
+    return not has_stopped and (not allocation or variation in allocation)
+
+
+def _quiet_days(population: Population, variation: str) -> int:
+    """Return for how many whole days nothing has run a variation's route, under whichever name."""
+    traffic, routes = population.history.traffic, population.history.contract.variations
+
+    def runs_route(named: str, ran: tuple[str, str, str]) -> bool:
+        accepting = [name for name, route in routes.items() if not route.drift(*ran)]
+        return variation in accepting if accepting and named not in accepting else named == variation
+
+    used = traffic.extent(traffic.variation.paired(traffic.route).where(runs_route)) or traffic.extent(
+        traffic.calls > 0
+    )
+    return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
