@@ -87,7 +87,7 @@ class TrialReader:
         if metric.role != "other":
             seen = replace(seen, final=self._final(sampler, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
-            seen = replace(seen, segments=[*self._segments(sampler)])
+            seen = replace(seen, segments=[*self._segments(sampler, metric.unit)])
         if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
             recent = {
                 scope: Sampler(own, own.measure(metric, so_far=True).values, metric.quantile).pair()
@@ -116,17 +116,14 @@ class TrialReader:
             return None
         return sampler.without([*self._undeclared, Span(self.final_at, ALWAYS.until)]).pair()
 
-    def _segments(self, sampler: Sampler) -> Iterator[Segment]:
-        for attribute in self.population.attributes:
-            columns = [group.attribute(attribute) for group in sampler.cohort.groups]
-            values = [_NO_VALUE if value is None else value for value in columns[0].values]
-            units = np.sum([np.bincount(column.codes, minlength=len(values)) for column in columns], axis=0)
-            present = np.flatnonzero(units).tolist()
-            if [values[code] for code in present] == [_NO_VALUE]:
-                continue
-            for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_SEGMENTS]:
-                rows = [np.flatnonzero(column.codes == code) for column in columns]
-                yield Segment(attribute, values[code], sampler.pair(rows))
+    def _segments(self, sampler: Sampler, unit: str | None) -> Iterator[Segment]:
+        for (attribute, value), rows in self._segment_rows(unit).items():
+            yield Segment(attribute, value, sampler.pair(rows))
+
+    @cached_property
+    def _segment_rows(self) -> Callable[[str | None], dict[tuple[str, str], list[Integers]]]:
+        """Gives the same units to all metrics on a unit."""
+        return cache(lambda unit: dict(_find_segments(self._cohort_of(PHASE, unit), self.population.attributes)))
 
     def _recent_cohorts(self, unit: str | None) -> dict[str, Cohort]:
         return {scope: self._cohort_of(scope, unit) for scope in RECENT}
@@ -152,6 +149,19 @@ def entry_span(groups: Sequence[Group]) -> Span | None:
     if not times:
         return None
     return Span(min(int(each[0]) for each in times), max(int(each[-1]) for each in times) + 1)
+
+
+def _find_segments(cohort: Cohort, attributes: Sequence[str]) -> Iterator[tuple[tuple[str, str], list[Integers]]]:
+    """Yield the most frequent values of each attribute, with their units in both groups."""
+    for attribute in attributes:
+        columns = [group.attribute(attribute) for group in cohort.groups]
+        values = [_NO_VALUE if value is None else value for value in columns[0].values]
+        units = np.sum([np.bincount(column.codes, minlength=len(values)) for column in columns], axis=0)
+        present = np.flatnonzero(units).tolist()
+        if [values[code] for code in present] == [_NO_VALUE]:
+            continue
+        for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_SEGMENTS]:
+            yield (attribute, values[code]), [np.flatnonzero(column.codes == code) for column in columns]
 
 
 def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:
