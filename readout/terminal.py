@@ -179,7 +179,7 @@ def _decision(readout: Readout) -> Table:
         rows["Segments"] = _visible(words.segments(readout))
     rows |= {
         "State": Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states"),
-        "Decides": f"{decision.owner or 'nobody named'}, by {day(decision.date)}",
+        "Decides": (decision.owner or "nobody named") + (f", by {day(decision.date)}" if decision.date else ""),
         "To stop": decision.stop or "not written in the flag file (rollbackAction.immediate)",
     }
     if others := [each.key for each in readout.experiments if each.key != readout.experiment_key]:

@@ -24,7 +24,12 @@ _PARTITIONS: Final = """
         WHERE flag_key = $flag_key
         GROUP BY partition
     )
-    SELECT partition, coalesce(epoch_us(watermark), 0), coalesce(epoch_us(until), 0), coalesce(epoch_us(last_call), 0)
+    SELECT
+        partition,
+        -- After a move to fewer partitions, the others have taken over the units of those that are gone.
+        coalesce(epoch_us(if(seq IS NULL, (SELECT min(watermark) FROM manifests), watermark)), 0),
+        coalesce(epoch_us(until), 0),
+        coalesce(epoch_us(last_call), 0)
     FROM manifests
     FULL JOIN closed USING (partition)
 """
@@ -91,7 +96,7 @@ class Horizon:
         """Return up to when a metric's rows are complete for units in these partitions."""
         if metric.table or self.by_partition.min() == self.by_partition.max():
             return self.complete_until(metric)
-        return self.by_partition[partitions]
+        return self.by_partition.take(partitions, mode="clip")
 
     def complete_until(self, metric: Metric) -> int:
         """Return the same for all units."""

@@ -99,13 +99,14 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
 def snapshot_of_unit(storage: Storage, unit: str) -> Snapshot:
     """Return a snapshot of the files that may have records of a unit: those of its partition, and all refused ones."""
     manifests = newest_manifests(storage)
-    counts = {topic.partitions for manifest in manifests for topic in manifest.topics.values()}
-    for generation in {log.generation for manifest in manifests for log in manifest.earlier_logs}:
-        counts.add(1 + max(log.partition for each in manifests for log in each.logs() if log.generation == generation))
-    partitions = {int(murmur2_partition([unit], count)[0]) for count in counts}
+    logs = [log for manifest in manifests for log in manifest.logs()]
+    counts = {log.generation: log.partition + 1 for log in sorted(logs, key=lambda log: log.partition)}
+    counts |= {each.generation: topic.partitions for each in manifests for topic in each.topics.values()}
+    places = {(generation, int(murmur2_partition([unit], count)[0])) for generation, count in counts.items()}
 
-    own = [manifest for manifest in manifests if manifest.partition in partitions]
-    others = [manifest for manifest in manifests if manifest.partition not in partitions]
+    # After a move to fewer partitions, a manifest also has the logs and files of partitions that are gone.
+    own = [each for each in manifests if any((log.generation, log.partition) in places for log in each.logs())]
+    others = [manifest for manifest in manifests if all(manifest is not each for each in own)]
     files = _as_files(_list_files(storage, own))
     files += _as_files(_list_files(storage, others).filter(pc.field("table") == "refused"))
     files, missing = _locate(storage, files, manifests, _list_existing(storage, files))

@@ -2,6 +2,7 @@
 
 import itertools
 import shutil
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ from deltalake import DeltaTable
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, Fenced, TopicsUnfit
 from operations.dead_letters.reading import Filter, read_letters
+from readout.lake import observe
+from readout.readout import readout
 from readout.unit.path import path_of
 from sinks.committing.commit import recover
 from sinks.committing.lineage import newest_manifests
@@ -147,13 +150,24 @@ def test_lost_segments_become_gaps_and_block_no_query_of_facts(world: World, par
     world.assert_sound()
 
 
-def test_a_unit_is_found_in_the_partitions_of_all_generations(world: World) -> None:
-    world.cluster.grow(5)
-    world.adoption().apply()
-    world.work("everything")
-    for (unit,) in world.query("SELECT unit_id FROM facts ORDER BY 1 LIMIT 8"):
+@pytest.mark.parametrize("partitions", [2, 7])
+def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path, partitions: int) -> None:
+    world = World(tmp_path / "lake", 5)
+    for unit in CLOSED:
+        world.publish(exposure(unit, 20), outcome(unit, 30))
+    for hour in (100, 200):
+        for unit in (f"later_{hour}_{number}" for number in range(40)):
+            world.publish(exposure(unit, hour, "candidate"), outcome(unit, hour + 1, "candidate"))
+        world.work()
+        if hour == 100:
+            world.replace_cluster(partitions, mirror=True)
+            world.adoption().apply()
+
+    [resolved] = readout(observe(world.lake, "route", datetime.now(UTC))).metrics
+    assert (resolved.control_units, resolved.units) == (8, 40)
+    for unit in CLOSED:
         [under] = path_of(world.lake, unit).flags
-        assert [(len(under.records),)] == world.query(f"SELECT count(*) FROM events WHERE unit_id = '{unit}'")  # noqa: S608 - our own IDs
+        assert [record.kind for record in under.records] == ["exposure", "outcome"]
 
 
 def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
