@@ -23,7 +23,8 @@ def of_test(readout: FullReadout) -> list[str]:
 
 def of_variation(readout: FullReadout, name: str) -> list[str]:
     """Return the other sentences about one variation: what objects to it, and what its metrics show."""
-    texts = [text for text in _texts(readout, name) if text not in of_test(readout)]
+    shared = of_test(readout)
+    texts = [text for text in _texts(readout, name) if text not in shared]
     rules = {reason.rule for reason in readout.reasons if reason.variation == name}
     rows = [row for row in readout.metrics if row.variation == name]
     step = readout.next_steps[name]

@@ -10,7 +10,7 @@ import msgspec
 
 from contracts.comparison import Arm
 from contracts.errors import SettingsError
-from contracts.flags import load_contract
+from contracts.flags import Contract, load_contract
 from readout.observed import (
     NOTHING,
     Coverage,
@@ -152,7 +152,7 @@ class _Format2:
             per_day={name: count / lately for name, count in self.lately.items() if lately},
             first=self.first,
             last=self.last,
-            trials={name: self._trial(Both(control, name)) for name in candidates if control},
+            trials={name: self._trial(contract, Both(control, name)) for name in candidates if control},
             marks=self.marks,
             losses=Losses(self.refused, unaccounted=self.unaccounted),
             signals=[replace(signal, holds=self._holds(signal)) for signal in self.signals],
@@ -169,8 +169,7 @@ class _Format2:
     def _holds(self, signal: SignalSeen) -> bool:
         return signal.ended is None or (signal.is_severe_issue and self.as_of - signal.time < timedelta(days=1))
 
-    def _trial(self, names: Both[str]) -> Trial:
-        contract = load_contract(self.contract, f"{self.flag_key}.yaml")
+    def _trial(self, contract: Contract, names: Both[str]) -> Trial:
         units = Both(*(self.units.get(name, 0) for name in names))
         shares = [contract.allocation.get(name, 0) for name in names]
         is_declared = None

@@ -76,8 +76,8 @@ def list_experiments(history: History) -> Iterator[ExperimentRow]:
 def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
     history, traffic = population.history, population.history.traffic
     values: list[dict[str, dict[str, float]]] = [{} for _ in spans]
+    units = {metric.unit for metric in history.contract.all_metrics}
     for candidate in population.candidates:
-        units = {metric.unit for metric in history.contract.all_metrics}
         cohorts = {unit: population.cohort(candidate, RELEASE, unit) for unit in units}
         for metric in ordered(history.contract):
             cohort = cohorts[metric.unit]

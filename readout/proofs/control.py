@@ -119,12 +119,12 @@ def _segment_harms(assessment: Assessment) -> Iterator[HarmRow]:
 
 def _recent_harms(assessment: Assessment) -> Iterator[HarmRow]:
     """Yield the metrics that recent traffic shows to be worse, though the first windows of all units do not."""
-    trial = assessment.trial
-    recent = [(metric, trial.metrics[metric.name]) for metric in assessment.deciding]
-    standard = Standard(assessment.budget.recent(len(recent) + 1), may_win=False)
     if assessment.observed.phase == "internal":
         return
 
+    trial = assessment.trial
+    recent = [(metric, trial.metrics[metric.name]) for metric in assessment.deciding]
+    standard = Standard(assessment.budget.recent(len(recent) + 1), may_win=False)
     for metric, seen in [*recent, (UNANSWERED, trial.calls.unanswered)]:
         overall = assessment.rows.get(metric.name) or assessment.effect_row(metric, seen.overall, standard)
         if overall.verdict == "worse" or seen.coverage.problem:

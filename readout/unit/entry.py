@@ -3,6 +3,7 @@
 import time
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cached_property
 from typing import Self
 
 import duckdb
@@ -69,6 +70,6 @@ class UnitEntry:
         """Say why an exposure of the unit does not count."""
         return f"it was exposed {self.population.why_not_at(to_microseconds(exposed_at))}"
 
-    @property
+    @cached_property
     def _group(self) -> Group:
         return self.population.groups()[self.variation or ""]
