@@ -7,6 +7,8 @@ from typing import Final, Literal, TypeVar
 
 import numpy as np
 
+from contracts.times import to_microseconds
+
 T = TypeVar("T")
 
 BEGIN: Final = datetime(2026, 6, 1, 9, tzinfo=UTC)
@@ -106,7 +108,7 @@ def time_of(day: float) -> datetime:
 
 def microseconds_of(day: float) -> int:
     """Return the time as the pipeline keeps it, in µs since the epoch."""
-    return round(time_of(day).timestamp() * 1_000_000)
+    return to_microseconds(time_of(day))
 
 
 def draw_scenario(seed: int) -> Scenario:
