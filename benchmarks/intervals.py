@@ -1,4 +1,4 @@
-"""Measures the readout's intervals alone: false verdicts of A/A tests, and the units for 80% power.
+"""Measures the readout's intervals alone: false verdicts, false passes of guardrails, and the units for 80% power.
 
 python -m benchmarks.intervals [--experiments N] [--tails CSV:COLUMN ...]
 
@@ -8,7 +8,8 @@ python -m benchmarks.intervals [--experiments N] [--tails CSV:COLUMN ...]
 import argparse
 import csv
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from statistics import NormalDist
 from typing import Final, NamedTuple
@@ -17,17 +18,20 @@ import numpy as np
 
 from contracts.comparison import Arm
 from contracts.flags import Metric
+from contracts.margins import Margin
 from readout.observed import Sample
 from readout.observing.samples import sample_of
+from readout.result import Verdict
 from readout.statistics import Budget
 from readout.verdicts import Standard, compare
 from sinks.population.cohort import Both, Values
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
-BUDGET: Final = Budget(candidates=1, metrics=5, tuned_to=5_000)
+BUDGET: Final = Budget(candidates=1, metrics=5, tuned_to=5_000, has_planned_end=True)
 
 _LOOKS: Final = 14
 _POWER: Final = 0.8
+_MARGIN: Final = Margin(0.2, is_relative=True)
 
 
 class Kind(NamedTuple):
@@ -63,20 +67,49 @@ KINDS: Final = {
 def false_verdicts(kind: Kind, split: float, *, experiments: int, units: int, looks: int) -> float:
     """Return the share of A/A tests in which any look, or the final analysis, calls the candidate better or worse."""
     rng = np.random.default_rng(1)
-    sequence, final = Standard(BUDGET.metric("primary")), Standard(BUDGET.final)
+    standards = Standard(BUDGET.metric("primary")), Standard(BUDGET.final)
 
     def has_verdict() -> bool:
-        everyone = np.ones(units, bool)
-        values = Values(everyone, everyone, kind.draw(rng, units))
+        values = kind.draw(rng, units)
         is_candidate = rng.random(units) < split
-        for count in np.linspace(0, units, looks + 1)[1:].astype(int):
-            arms = (~is_candidate, is_candidate)
-            pair = Both(*(sample_of(values, arm.astype(float), kind.quantile, slice(count)) for arm in arms))
-            if compare(pair, kind.metric, sequence).verdict in {"better", "worse"}:
-                return True
-        return compare(pair, kind.metric, final).verdict in {"better", "worse"}
+        verdicts = _verdicts(kind.metric, values, is_candidate, looks, standards)
+        return any(verdict in {"better", "worse"} for verdict in verdicts)
 
     return sum(has_verdict() for _ in range(experiments)) / experiments
+
+
+def false_passes(kind: Kind, split: float, *, experiments: int, units: int, looks: int) -> float:
+    """Return the share of tests in which a guardrail that is worse by exactly its margin is ever within it."""
+    rng = np.random.default_rng(1)
+    metric = replace(kind.metric, role="guardrail", goal="decrease", margin=_MARGIN)
+    level = BUDGET.metric("guardrail")
+    standards = Standard(level, BUDGET.guardrail_limit), Standard(level, BUDGET.final_guardrail_limit)
+
+    def has_passed() -> bool:
+        values = kind.draw(rng, units)
+        is_candidate = rng.random(units) < split
+        if kind.kind == "proportion":  # control loses some of its yeses
+            values *= is_candidate | (rng.random(units) * (1 + _MARGIN.amount) < 1)
+        else:
+            values *= 1 + _MARGIN.amount * is_candidate
+        verdicts = _verdicts(metric, values, is_candidate, looks, standards)
+        return any(verdict in {"better", "as_good"} for verdict in verdicts)
+
+    return sum(has_passed() for _ in range(experiments)) / experiments
+
+
+def _verdicts(
+    metric: Metric, totals: np.ndarray, is_candidate: np.ndarray, looks: int, standards: tuple[Standard, Standard]
+) -> Iterator[Verdict]:
+    """Yield the verdict of each look at the units so far, and then that of the final analysis."""
+    sequence, final = standards
+    everyone = np.ones(len(totals), bool)
+    values = Values(everyone, everyone, totals)
+    for count in np.linspace(0, len(totals), looks + 1)[1:].astype(int):
+        arms = (~is_candidate, is_candidate)
+        pair = Both(*(sample_of(values, arm.astype(float), metric.quantile, slice(count)) for arm in arms))
+        yield compare(pair, metric, sequence).verdict
+    yield compare(pair, metric, final).verdict
 
 
 def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bool) -> float:
@@ -128,11 +161,14 @@ def _main() -> None:
     options = parser.parse_args()
     kinds = {name: kind for source in options.tails or () for name, kind in _kinds_from(source).items()} or KINDS
 
-    print(f"| {options.experiments:,} A/A tests, {_LOOKS} looks and a final analysis | {' | '.join(SPLITS)} |")
-    print("|---|---:|---:|")
+    errors = {"false verdict": false_verdicts, "false pass": false_passes}
+    columns = [f"{title}, {name}" for title in errors for name in SPLITS]
+    print(f"| {options.experiments:,} tests, {_LOOKS} looks and a final analysis | {' | '.join(columns)} |")
+    print("|---|" + "---:|" * len(columns))
     for name, kind in kinds.items():
         shares = (
-            false_verdicts(kind, split, experiments=options.experiments, units=10_000, looks=_LOOKS)
+            measure(kind, split, experiments=options.experiments, units=10_000, looks=_LOOKS)
+            for measure in errors.values()
             for split in SPLITS.values()
         )
         print(f"| {name} | {' | '.join(f'{share:.1%}' for share in shares)} |", flush=True)

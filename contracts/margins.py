@@ -33,6 +33,10 @@ class Margin:
             raise ValueError(_PROBLEM)
         return cls(amount, is_relative)
 
+    def in_unit_of(self, control: float) -> float:
+        """Return the margin in the metric's own unit, given control's value."""
+        return self.amount * abs(control) if self.is_relative else self.amount
+
     def __str__(self) -> str:
         """Return the margin as a flag file has it."""
         return f"{self.amount * 100:g}%" if self.is_relative else f"{self.amount:g}"

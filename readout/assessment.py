@@ -3,25 +3,22 @@
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 from typing import Any, Final
 
 from contracts.comparison import tuned_to
 from contracts.flags import Contract, Metric, Ratio
-from readout.format import rounded
+from readout.forecast import Forecast
+from readout.format import rounded, to_second
 from readout.observed import MANY, MetricSeen, Observed, Pair, Sample, Trial, ordered
-from readout.plan import design_of, units_to_show
 from readout.result import EffectRow, MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
 from readout.statistics import Budget, Interval, Level
-from readout.verdicts import Comparison, Standard, compare, estimate, values_needed
+from readout.verdicts import Comparison, Standard, compare, looks_worse, values_needed
 from sinks.population.cohort import Both
 
 NIGHTLY: Final = timedelta(hours=26)
 """How far behind a source may be that delivers once a day."""
-
-_LONGEST: Final = timedelta(days=365)
-"""From now. A later date says no more than that something takes too long."""
 
 _LIKELY: Final = Level(0.1)
 
@@ -48,7 +45,11 @@ class Assessment:
     def budget(self) -> Budget:
         observed = self.observed
         return Budget(
-            len(observed.trials), len(self.contract.all_metrics), tuned_to(self.contract), observed.has_equal_budget
+            candidates=len(observed.trials),
+            metrics=len(self.contract.all_metrics),
+            tuned_to=tuned_to(self.contract),
+            has_planned_end=observed.planned_end is not None,
+            is_equal=observed.has_equal_budget,
         )
 
     @cached_property
@@ -95,7 +96,7 @@ class Assessment:
         if count >= minimum:
             return None
         variation = self.names[self.trial.units.index(count)]
-        return Needed(variation, count, minimum, self._when(variation, minimum - count))
+        return Needed(variation, count, minimum, self._forecast.when(variation, minimum - count))
 
     @cached_property
     def runs_until(self) -> datetime | None:
@@ -131,7 +132,7 @@ class Assessment:
             unit=metric.unit,
             chosen_later=metric.name in self.observed.chosen_later,
             stopped_at=to_second(coverage.gaps[-1][0]) if coverage.has_tail and coverage.lacks_field else None,
-            ready_at=self._ready_at(metric, seen, comparison) if is_open else None,
+            ready_at=self._forecast.ready_at(metric, seen, comparison.margin) if is_open else None,
             problem=coverage.problem,
             contrast=seen.contrast,
             uncovered_units=coverage.uncovered_units,
@@ -175,12 +176,8 @@ class Assessment:
 
     def is_suspect(self, metric: Metric | Ratio) -> bool:
         """Return whether a metric is likely to be beyond its margin, though that is not shown yet."""
-        row, pair = self.rows[metric.name], self.trial.metrics[metric.name].overall
-        if row.effect is None or row.control_value is None:
-            return False
-        improvement = estimate(pair, metric, _LIKELY).absolute.towards(metric.goal)
-        margin = row.allowed.amount * (abs(row.control_value) if row.allowed.is_relative else 1)
-        return improvement.estimate < -margin and improvement.high < 0
+        likely = self.effect_row(metric, self.trial.metrics[metric.name].overall, Standard(_LIKELY))
+        return looks_worse(likely, metric)
 
     def _standard(self, metric: Metric | Ratio) -> Standard:
         return Standard(
@@ -217,6 +214,10 @@ class Assessment:
         return (seen.final, final) if decides else (seen.overall, overall)
 
     @property
+    def _forecast(self) -> Forecast:
+        return Forecast(self.observed, self.names, self.budget)
+
+    @property
     def _minimum_units(self) -> int:
         return (self.contract.experiment.minimum_units if self.contract.experiment else None) or 0
 
@@ -238,41 +239,6 @@ class Assessment:
             is_missing &= min(sample.known for sample in seen.overall if sample.arm) < _MOST_KNOWN
         return "unfit" if is_missing or seen.coverage.lacks_field else compared
 
-    def _ready_at(self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison) -> datetime | None:
-        """Return when it will be known that a metric is within its margin, if there is no difference."""
-        control, candidate = seen.overall.control.arm, seen.overall.candidate.arm
-        if control is None or candidate is None or not all(self.trial.units):
-            return None
-        units = sum(self.trial.units)
-        design = design_of(metric, self.budget, self.trial.units.candidate / units)
-        margin = comparison.margin.amount * (abs(control.value) if comparison.margin.is_relative else 1)
-        needed = units_to_show(control, margin * seen.contrast, design)
-        if needed is None:
-            return None
-
-        known = seen.overall.control.known
-        on_the_way = control.count + candidate.count + seen.coverage.pending_units * known
-        values_per_unit = known * (1 if seen.arrivals is None else seen.arrivals)
-        if not values_per_unit:
-            return None
-        last = self._when(self.names.candidate, max(needed - on_the_way, 0) / values_per_unit * design.share)
-        return last + timedelta(microseconds=metric.window_us) if last else None
-
-    def _when(self, variation: str, missing: float) -> datetime | None:
-        """Return when a variation will have so many units more, at the present rate; None if unknown or too far."""
-        if not self.trial.periods or max(self.trial.calls.quiet_days) > 2:  # noqa: PLR2004 - a weekend
-            return None
-        latest = self.trial.periods[-1]  # its split holds from now on
-        own = latest.units if variation == self.names.candidate else latest.control_units
-        per_day = (
-            sum(self.observed.per_day.get(name, 0) for name in self.names)
-            * own
-            / max(latest.units + latest.control_units, 1)
-        )
-        if not per_day or missing / per_day > _LONGEST.days:
-            return None
-        return to_second(self.observed.as_of + timedelta(days=missing / per_day))
-
     def _cells(self, metric: Metric | Ratio, pair: Pair, comparison: Comparison) -> dict[str, Any]:
         """Return the fields of `EffectRow`."""
         effect = comparison.effect
@@ -286,11 +252,6 @@ class Assessment:
             **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),
             "verdict": comparison.verdict,
         }
-
-
-def to_second(time: datetime) -> datetime:
-    """Return the time as readouts show it."""
-    return time.astimezone(UTC).replace(microsecond=0)
 
 
 def _figures(interval: Interval) -> tuple[float, float, float]:

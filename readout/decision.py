@@ -8,8 +8,9 @@ from typing import Final, NamedTuple, get_args
 from msgspec import structs
 
 from contracts.flag_files import State
-from readout.assessment import NIGHTLY, Assessment
+from readout.assessment import Assessment
 from readout.format import ahead, change, day, plain, shortlist, unit_name
+from readout.halts import Halt, awaits_values, find_traffic_halt
 from readout.observed import MANY
 from readout.proofs.assignment import prove_assignment
 from readout.proofs.control import prove_control
@@ -40,12 +41,6 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
 
 _INTERNAL_UNITS: Final = 20
 _CANARY_TIME: Final = timedelta(days=1)
-
-_QUIET_DAYS: Final = 7
-"""Without any call for so long, a test has ended."""
-
-_TIME_TO_REPAIR: Final = timedelta(days=7)
-"""How long a test that has ended waits for a source that has stopped."""
 
 _GOOD: Final[Sequence[Verdict]] = ("better", "as_good")
 
@@ -127,8 +122,12 @@ class _Case:
     def before_test(self, state: State | None, *, is_decided: bool) -> Advice:
         if state == "offline" and not is_decided:
             return Advice(None, [])
-        if is_decided or not self.assessment.trial.calls.is_running.candidate:
-            return Advice("keep_control", [self.because("ended", "The rollout ended before the test began.")])
+        if is_decided:
+            return self._after_halt(Halt("The rollout ended before the test began."))
+
+        halt = find_traffic_halt(self.assessment)
+        if halt and not self.assessment.trial.calls.is_running.candidate:
+            return self._after_halt(halt)
         return self.after_internal() if state == "internal" else self.after_canary()
 
     def after_internal(self) -> Advice:
@@ -167,13 +166,16 @@ class _Case:
         if not waits:
             return Advice("make_default" if is_decided or not is_running.control else "expand", reasons)
 
-        ending = self._ending(is_decided=is_decided)
-        if ending is None:
+        if self.assessment.has_final and not self._has_gain:
+            return self._after_halt(Halt("The final analysis is done."), reasons)
+
+        halt = Halt("The test has ended.") if is_decided else find_traffic_halt(self.assessment)
+        if halt is None:
             return Advice("continue", reasons)
-        if self._awaits_values():
-            text = f"{ending} The values of its last units are still to come."
+        if awaits_values(self.assessment):
+            text = f"{halt.text} The values of the last units are still to come."
             return Advice("continue", [self.because("ended", text), *reasons])
-        return Advice("keep_control", [self.because("ended", ending), *reasons])
+        return self._after_halt(halt, reasons)
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
         """Return whether one of the two is out of use, and is not the winner."""
@@ -200,10 +202,6 @@ class _Case:
         primary = self.assessment.primary
         is_any_better = any(row.verdict == "better" for row in self.assessment.rows.values())
         return primary is not None and primary.verdict in _GOOD and is_any_better
-
-    @property
-    def _has_failed_final(self) -> bool:
-        return self.assessment.has_final and not self._has_gain
 
     def _waits(self) -> list[ReasonRow]:
         """Return what keeps the candidate from winning."""
@@ -233,36 +231,20 @@ class _Case:
             yield self.because("minimum_units", f"{text}.")
         if assessment.runs_until:
             days = assessment.trial.metrics[primary.name].days
-            text = f"The primary metric is known for {days:.1f} days of entry; minimumDays is reached around"
-            yield self.because("minimum_days", f"{text} {day(assessment.runs_until)}.")
+            text = f"The primary metric is known for {days:.1f} days of entry"
+            if all(assessment.trial.calls.is_running):
+                yield self.because(
+                    "minimum_days", f"{text}; minimumDays is reached around {day(assessment.runs_until)}."
+                )
+            else:
+                yield self.because("minimum_days", f"{text}, fewer than minimumDays.")
 
-    def _ending(self, *, is_decided: bool) -> str | None:
-        """Say why no new unit can change the result; None if one can."""
-        assessment = self.assessment
-        if is_decided:
-            return "The test has ended."
-        for name, is_running in zip(assessment.names, assessment.trial.calls.is_running, strict=True):
-            if not is_running:
-                return f"{name} gets no traffic any more, so no new unit can count until traffic is split again."
-        if (days := min(assessment.trial.calls.quiet_days)) >= _QUIET_DAYS:
-            return f"The flag has had no traffic for {days} days."
-        if self._has_failed_final:
-            return "The final analysis at the decision date is done."
-        return None
-
-    def _awaits_values(self) -> bool:
-        """Return whether units that have entered will still get values."""
-        assessment = self.assessment
-        last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
-        if last is None or self._has_failed_final:
-            return False
-
-        for row in self._deciding:
-            coverage = assessment.trial.metrics[row.name].coverage
-            overdue = assessment.observed.as_of - last - timedelta(seconds=row.window)
-            if (coverage.pending_units and overdue < NIGHTLY) or (coverage.has_tail and overdue < _TIME_TO_REPAIR):
-                return True
-        return False
+    def _after_halt(self, halt: Halt, reasons: Sequence[ReasonRow] = ()) -> Advice:
+        """Return what to do with a candidate that has neither won nor shown harm, and gains no units."""
+        if not halt.may_resume:
+            return Advice("keep_control", [self.because("ended", halt.text), *reasons])
+        choice = "To resume, split the traffic again: the evidence is kept. To end, start the state decision."
+        return Advice("resume", [self.because("interrupted", f"{halt.text} {choice}"), *reasons])
 
     def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
         assessment = self.assessment

@@ -1,7 +1,7 @@
 """Numbers, times and names as people read them, the same on the terminal and on the page."""
 
 from collections.abc import Callable, Iterable, Sequence
-from datetime import date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from typing import Final
 from urllib.parse import quote
 
@@ -93,6 +93,11 @@ def duration(seconds: float) -> str:
         if seconds >= length:
             return f"{seconds / length:g} {unit}{'' if seconds == length else 's'}"
     return f"{seconds:g} seconds"
+
+
+def to_second(time: datetime) -> datetime:
+    """Return the time as readouts show it."""
+    return time.astimezone(UTC).replace(microsecond=0)
 
 
 def rounded(value: float) -> float:

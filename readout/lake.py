@@ -2,18 +2,19 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, time
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 import duckdb
 import numpy as np
 
-from contracts.flags import Contract, Metric, Ratio
+from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.format import listed
-from readout.observed import INCIDENTS, MANY, Losses, Observed, SignalSeen, ordered
+from readout.observed import INCIDENTS, MANY, Losses, Observed, SignalSeen
 from readout.observing import records, timeline
+from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
 from readout.observing.sources import attribute_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
@@ -25,7 +26,6 @@ from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import PHASE, Population
 from sinks.population.traffic import ALWAYS
-from sinks.query.metrics import is_same_question
 from sinks.query.snapshot import longest_window_of
 from sinks.storage import location_of, open_storage
 from sinks.views import reading
@@ -122,7 +122,8 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
     if entered is None:
         return replace(observed, notes=[*records.whereabouts(population)])
 
-    final_at = _final_analysis_at(history, context.releases, entered.since, now_us)
+    planned_end = find_planned_end(history, context.releases, entered.since) if observed.phase == "ab" else None
+    final_at = planned_end if planned_end and planned_end <= now_us else None
     return replace(
         observed,
         per_day={name: units_per_day(group, entered) for name, group in groups.items()},
@@ -133,7 +134,8 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
             mark: {name: int(np.count_nonzero(group[mark])) for name, group in groups.items()}
             for mark in ("answered", *INCIDENTS.values())
         },
-        chosen_later=_chosen_later(history, entered.since),
+        chosen_later=find_chosen_later(history, entered.since),
+        planned_end=to_datetime(planned_end) if planned_end else None,
         sql=analyst_query(history, final_at),
         notes=[
             *timeline.describe_restarts(population),
@@ -174,44 +176,6 @@ def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> I
     ]
     if absent:
         yield f"No exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
-
-
-def _final_analysis_at(history: History, releases: Sequence[Release], first_unit: int, now: int) -> int | None:
-    """Return the decision date in µs, if it has come, was stored before the first unit, and has not been moved."""
-    dates = {
-        version.contract.version: version.contract.experiment.decision_date
-        for version in history.own_versions
-        if version.contract.experiment
-    }
-    own = [release for release in releases if release.version in dates]
-    before = [release for release in own if release.changed_at <= first_unit]
-    if not before:
-        return None
-
-    in_force = [*(release.version for release in own[own.index(before[-1]) :]), history.contract.version]
-    date, *others = {dates[version] for version in in_force}
-    if date is None or others:
-        return None
-    midnight = to_microseconds(datetime.combine(date, time(), UTC))
-    return midnight if midnight <= now else None
-
-
-def _chosen_later(history: History, first_unit: int) -> list[str]:
-    """Return the metrics that the flag file did not have, or defined otherwise, when the first unit came."""
-    versions = [each.contract for each in history.own_versions if each.used and each.used.until > first_unit]
-    before = {metric.name: metric for metric in (versions or [history.contract])[0].all_metrics}
-
-    def is_new(metric: Metric | Ratio) -> bool:
-        match metric, before.get(metric.name):
-            case (Metric(), Metric() as known):
-                is_same_kind = (metric.kind, metric.per_call) == (known.kind, known.per_call)
-                return not is_same_kind or not is_same_question(metric, known)
-            case (Ratio(), Ratio()):
-                return any(map(is_new, metric.parts))
-            case _:
-                return True
-
-    return [metric.name for metric in ordered(history.contract) if is_new(metric)]
 
 
 def _signals(history: History, context: Context, now: int) -> Iterator[SignalSeen]:

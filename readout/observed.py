@@ -89,7 +89,7 @@ class MetricSeen:
     declared: Pair | None = None
     """Without the periods whose split is not as declared; None if there are none."""
     final: Pair | None = None
-    """Of the units that entered by the decision date, once its final analysis is due."""
+    """Of the units that entered by the planned end, once its final analysis is due."""
     contrast: float = 1.0
     """The share of the candidate's calls that ran its route, minus that share among control's."""
     coverage: Coverage = Coverage()
@@ -205,6 +205,8 @@ class Observed:
     """The newest first."""
     chosen_later: Sequence[str] = ()
     """Metrics that the flag file did not have, or defined otherwise, when the first unit came."""
+    planned_end: datetime | None = None
+    """Until when units enter the final analysis; None if the test gets none."""
     is_superseded: bool = False
     """Whether a later experiment of the flag has begun."""
     timeline: Timeline = Timeline()  # noqa: RUF009 - immutable

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from contracts.comparison import Arm, half_width, tuned_to, units_needed
+from contracts.comparison import Arm, tuned_to, uncertainty, units_needed
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric, Ratio
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.observed import Observed
-from readout.statistics import Budget
+from readout.statistics import Budget, Level
 
 _MOST: Final = 10**10  # units: no test gets so many
 
@@ -21,16 +21,9 @@ class Design:
     """What the interval of a metric depends on, besides its values."""
 
     kind: str
-    tuned_to: int
-    alpha: float
+    level: Level
     share: float = 0.5
     """Of the units of control and a variation, what the variation has."""
-
-
-def design_of(metric: Metric | Ratio, budget: Budget, share: float) -> Design:
-    """Return the design of a metric. Only the bad end of a guardrail's interval has to be within its margin."""
-    level = budget.guardrail_limit if metric.role == "guardrail" else budget.metric(metric.role)
-    return Design(metric.kind, budget.tuned_to, level.alpha, share)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +49,7 @@ class Figures:
     """By metric; without an entry, each unit gives a value."""
     values: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """By metric: the effective sample sizes of control and of a candidate today."""
+    has_planned_end: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +100,8 @@ def figures_of(observed: Observed) -> Figures:
                 yields[name] = Yield(
                     control.known * seen.entered / max(sum(trial.units), 1), control.known * seen.arrivals
                 )
-    return Figures(arms, observed.units, sum(observed.per_day.values()) or None, yields, values)
+    units_a_day = sum(observed.per_day.values()) or None
+    return Figures(arms, observed.units, units_a_day, yields, values, observed.planned_end is not None)
 
 
 def units_to_show(control: Arm, change: float, design: Design) -> int | None:
@@ -131,7 +126,8 @@ def smallest_change(control: Arm, units: int, design: Design) -> float:
     """
     counts = round(units * (1 - design.share)), round(units * design.share)
     one, other = (Arm(max(count, 2), control.value, control.variance) for count in counts)
-    return half_width(one, other, design.tuned_to, design.alpha, rare=float(design.kind == "proportion"))
+    errors = design.level.errors(one.count + other.count)
+    return math.sqrt(sum(uncertainty(one, other, errors, rare=float(design.kind == "proportion"))))
 
 
 def plan(contract: Contract, figures: Figures, change: Margin | None = None) -> Plan:
@@ -166,8 +162,8 @@ def _planned(
         return PlannedMetric(metric.name, metric.kind, metric.quantile, wanted)
     rarest = min(share for name, share in shares.items() if name != control)  # the last to be known
     both = shares[control] + rarest
-    budget = Budget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract))
-    design = design_of(metric, budget, rarest / both)
+    budget = Budget(len(shares) - 1, len(contract.all_metrics), tuned_to(contract), figures.has_planned_end)
+    design = Design(metric.kind, budget.deciding(metric.role), rarest / both)
     scale = abs(arm.value) if wanted.is_relative else 1.0
 
     values = units_to_show(arm, wanted.amount * scale, design)

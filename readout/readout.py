@@ -15,9 +15,10 @@ from contracts.errors import EvidenceError
 from contracts.flag_files import State
 from contracts.flags import DIMENSIONS, Contract, load_contract
 from contracts.times import to_datetime, to_microseconds
-from readout.assessment import Assessment, to_second
+from readout.assessment import Assessment
 from readout.checks import check_rows, graded
 from readout.decision import PROPOSALS, QUESTIONS, advise, most_urgent, prove
+from readout.format import to_second
 from readout.observed import Observed, ordered
 from readout.proofs.evidence import describe_gaps
 from readout.result import Decision, FullReadout, ProofRow, Readout, Routes, SignalRow, Step

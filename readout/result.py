@@ -19,6 +19,7 @@ Proposal = Literal["expand", "continue", "pause", "roll_back"]
 NextStep = Literal[
     "remove_route",
     "keep_control",
+    "resume",
     "make_default",
     "expand",
     "start_test",
@@ -57,6 +58,7 @@ Rule = Literal[
     "minimum_units",
     "minimum_days",
     "canary",
+    "interrupted",
     "ended",
     "still_runs",
     Verdict,
@@ -220,7 +222,7 @@ class MetricRow(EffectRow, frozen=True, kw_only=True):
     is_provisional: bool
     """Whether values count before their windows have ended, as they do before the test."""
     is_final: bool
-    """Whether these are the figures of the final analysis at the decision date."""
+    """Whether these are the figures of the final analysis at the planned end of the test."""
 
     @property
     def allowed(self) -> Margin:

@@ -42,6 +42,8 @@ class Budget:
     candidates: int
     metrics: int
     tuned_to: int
+    has_planned_end: bool = False
+    """Whether the test gets a final analysis."""
     is_equal: bool = False
     """Whether all metrics share 4% equally, as in version 0.1.0."""
 
@@ -53,24 +55,30 @@ class Budget:
             return self._shared(0.025)
         return self._shared(0.02, self.metrics - 1)
 
+    def deciding(self, role: Role, *, is_final: bool = False) -> Level:
+        """Return the level that a good verdict needs. Only a guardrail's bad end has to be within its margin."""
+        if role == "guardrail":
+            return self.final_guardrail_limit if is_final else self.guardrail_limit
+        return self.final if is_final else self.metric(role)
+
     @property
     def final(self) -> Level:
-        """Of the one analysis of the primary metric at the decision date."""
+        """Of the one analysis of the primary metric at the planned end of the test."""
         return Level(0.015 / max(self.candidates, 1))
 
     @property
     def guardrail_limit(self) -> Level:
-        """Of the bad end of a guardrail's interval: 4%, one-sided.
+        """Of the bad end of a guardrail's interval: 5%, one-sided, less what the final analysis gets.
 
         Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
         "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
         """
-        return self._shared(0.1 if self.is_equal else 0.08)
+        return self._shared(0.04 if self.has_planned_end else 0.1)
 
     @property
     def final_guardrail_limit(self) -> Level:
-        """The same in the final analysis: 1%, one-sided."""
-        return Level(0.02 / max(self.candidates, 1))
+        """The same in the final analysis: 3%, one-sided."""
+        return Level(0.06 / max(self.candidates, 1))
 
     def segments(self, comparisons: int) -> Level:
         return self._shared(0.01, comparisons)

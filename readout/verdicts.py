@@ -8,7 +8,7 @@ from contracts.comparison import Arm, units_needed
 from contracts.flags import Metric, Ratio
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.observed import Pair, Sample
-from readout.result import Verdict
+from readout.result import EffectRow, Verdict
 from readout.statistics import Effect, Interval, Level, differ, effect_of, mean_reaches, quantile_reach, uneven
 
 TOLERATED: Final = 0.01
@@ -59,8 +59,10 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
     if control is None or candidate is None or min(control.count, candidate.count) < 2:  # noqa: PLR2004 - no variance
         return Comparison(None, "unfit" if missing_share > TOLERATED else "too_few", margin, None)
 
-    strict = estimate(pair, metric, standard.level)
-    effect = _with_bad_end_of(estimate(pair, metric, standard.limit), strict, metric.goal) if standard.limit else strict
+    strict = _estimate(pair, metric, standard.level)
+    effect = (
+        _with_bad_end_of(_estimate(pair, metric, standard.limit), strict, metric.goal) if standard.limit else strict
+    )
 
     # From here on, all is in the unit of the margin, and an improvement is above 0.
     bias = _possible_bias(pair, metric, missing_share)
@@ -92,15 +94,13 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
     return Comparison(_within_the_possible(effect, pair, metric), verdict, margin, loss)
 
 
-def estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
-    """Return the effect with its confidence limits; each side needs two values."""
-    control, candidate = map(_arm, pair)
-    errors = level.errors(control.count + candidate.count)
-    if pair.control.ladder and pair.candidate.ladder:
-        return effect_of(*(quantile_reach(sample.ladder, errors) for sample in pair))
-
-    rare = 1.0 if metric.kind == "proportion" else max(map(_usual_reading, pair))
-    return effect_of(*mean_reaches(control, candidate, errors, rare))
+def looks_worse(row: EffectRow, metric: Metric | Ratio) -> bool:
+    """Return whether a row's interval excludes "no change", and its estimate is worse than the margin allows."""
+    if row.effect is None or row.low is None or row.high is None or row.control_value is None:
+        return False
+    improvement = Interval(row.effect, row.low, row.high).towards(metric.goal)
+    margin = (metric.margin or DEFAULT_MARGIN).in_unit_of(row.control_value)
+    return improvement.high < 0 and improvement.estimate < -margin
 
 
 def contrast_needed(metric: Metric | Ratio) -> float:
@@ -114,6 +114,17 @@ def values_needed(metric: Metric | Ratio) -> int:
     if metric.quantile and not metric.per_call:
         return max(needed, round(_IN_TAIL / min(metric.quantile, 1 - metric.quantile)))
     return needed
+
+
+def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
+    """Return the effect with its confidence limits; each side needs two values."""
+    control, candidate = map(_arm, pair)
+    errors = level.errors(control.count + candidate.count)
+    if pair.control.ladder and pair.candidate.ladder:
+        return effect_of(*(quantile_reach(sample.ladder, errors) for sample in pair))
+
+    rare = 1.0 if metric.kind == "proportion" else max(map(_usual_reading, pair))
+    return effect_of(*mean_reaches(control, candidate, errors, rare))
 
 
 def _can_be_as_good(metric: Metric | Ratio, contrast: float) -> bool:

@@ -1,7 +1,7 @@
 """What a readout says in words, the same on the terminal and on the page. `readout.reasons` has the reasons."""
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -37,6 +37,7 @@ _HEADLINES: Final[Mapping[NextStep, str]] = {
     "start_test": "Start the A/B test of {}",
     "expand": "Expand {}",
     "make_default": "Make {} the default",
+    "resume": "Resume or end the rollout of {}",
     "keep_control": "Keep {control}",
     "remove_route": "Remove the unused route",
     "exclude_segment": "Exclude the harmed segment from {}",
@@ -48,6 +49,7 @@ _ROLES: Final = {"primary": "primary", "guardrail": "guardrail"}
 _DAY_S: Final = 86_400
 _NEVER: Final = datetime.max.replace(tzinfo=UTC)
 _OPEN: Final = ("open", "too_few")
+_UNDECIDED: Final[Sequence[NextStep]] = ("continue", "pause", "start_test", "resume", "keep_control")
 _WIDEST: Final = 0.5
 """Of control: nobody would choose a wider margin, so none is suggested."""
 _FEW_POINTS: Final = 0.02
@@ -158,6 +160,8 @@ def unknowns(readout: FullReadout) -> Iterator[Unknown]:
             known = "not read"
         elif readout.next_steps[row.variation] == "keep_control":
             known = "not in this test"
+        elif readout.next_steps[row.variation] == "resume":
+            known = "only if resumed"
         elif row.is_provisional:
             known = "in the test"
         elif row.ready_at:
@@ -206,7 +210,7 @@ def _worst(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRo
 def _undecided(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
     """Yield the metrics with one of these verdicts that count for a decision and could be worse than is allowed."""
     for row in readout.metrics:
-        is_undecided = readout.next_steps[row.variation] in {"continue", "pause", "start_test", "keep_control"}
+        is_undecided = readout.next_steps[row.variation] in _UNDECIDED
         counts = row.role != "other" and is_undecided and readout.compared_state != "internal"
         if counts and row.verdict in verdicts and (row.could_lose is None or row.could_lose >= row.allowed.amount):
             yield row
@@ -275,4 +279,8 @@ def segments(readout: FullReadout) -> str:
     harmed += [(harm.attribute or "", harm.value, harm.variation) for harm in readout.harms if harm.kind == "segment"]
     several = len(readout.proposals) > 1
     names = {f"{attribute} {value}" + (f" with {name}" if several else ""): None for attribute, value, name in harmed}
-    return f"Harmed: {listed(names)}" if names else "No segment is shown to be harmed"
+    if names:
+        return f"Harmed: {listed(names)}"
+    if any(reason.rule == "segment" for reason in readout.reasons):
+        return "A segment is worse, probably by more than the margin"
+    return "No segment is shown to be harmed"

@@ -12,7 +12,7 @@ from sinks.query.sql_text import literal, quoted
 def analyst_query(history: History, final_at: int | None) -> str:
     """Return a query that gives the units and the metrics of control and of each candidate.
 
-    `final_at` is the decision date in µs, if its final analysis is due.
+    `final_at` is the planned end of the test in µs, if its final analysis is due.
     """
     contract = history.contract
     columns = comparison_columns([version.contract for version in history.versions])

@@ -39,7 +39,7 @@ class TrialReader:
     population: Population
     candidate: str
     final_at: int | None
-    """The decision date in µs, if it qualifies for a final analysis."""
+    """The planned end of the test in µs, if it has come and qualifies for a final analysis."""
 
     def read(self) -> Trial:
         cohort, contract = self._cohort, self.population.history.contract
@@ -106,11 +106,14 @@ class TrialReader:
         return sampler.without(self._undeclared).pair() if self._undeclared else None
 
     def _final(self, sampler: Sampler, metric: Metric | Ratio, coverage: Coverage) -> Pair | None:
-        """Return the units that entered by the decision date, once all their values have come."""
+        """Return the units that entered by the planned end, once all their values have come."""
         horizon = self.population.horizon
-        if self.final_at is None or self.population.phase != "ab":
+        if self.final_at is None:
             return None
-        if min(horizon.complete_until(part) for part in metric.parts) < self.final_at + metric.window_us:
+
+        # No window may be open, as after a full rollout, which drops those that it interrupts.
+        last_value_at = self.final_at + (metric.window_us if coverage.pending_units else 0)
+        if min(horizon.complete_until(part) for part in metric.parts) < last_value_at:
             return None
         if coverage.has_tail and to_microseconds(coverage.gaps[-1][0]) < self.final_at:
             return None

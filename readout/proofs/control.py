@@ -5,14 +5,15 @@ from typing import NamedTuple
 
 from contracts.aggregates import traits
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
+from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
 from readout.format import amount, change, plain
 from readout.observed import Sample, SignalSeen
 from readout.proofs.execution import UNANSWERED
 from readout.proofs.proof import Objection, Proof, share_metric
-from readout.result import HarmRow
+from readout.result import EffectRow, HarmRow
 from readout.statistics import mean_reaches, quantile_reach
-from readout.verdicts import Standard, values_needed
+from readout.verdicts import Standard, looks_worse, values_needed
 
 
 class _Threshold(NamedTuple):
@@ -27,9 +28,12 @@ class _Threshold(NamedTuple):
 
 
 def prove_control(assessment: Assessment) -> Proof:
-    harms = [*_threshold_harms(assessment), *_segment_harms(assessment), *_recent_harms(assessment)]
-    objections = [*_signal_objections(assessment)]
-    objections += [Objection(harm.kind, harm.text, breaks=True, metrics=[harm.metric], harm=harm) for harm in harms]
+    objections = [
+        *_signal_objections(assessment),
+        *map(_breaking, _threshold_harms(assessment)),
+        *_segment_objections(assessment),
+        *_recent_objections(assessment),
+    ]
 
     figure = "No signal is open, and no threshold is exceeded."
     if assessment.is_comparable:
@@ -103,35 +107,57 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
             return None
 
 
-def _segment_harms(assessment: Assessment) -> Iterator[HarmRow]:
+def _segment_objections(assessment: Assessment) -> Iterator[Objection]:
     """Yield the harmed segments of metrics that are not known to be worse for all units."""
+    metrics = {metric.name: metric for metric in assessment.deciding}
     for row in assessment.segments:
-        if row.role != "other" and row.verdict == "worse" and assessment.rows[row.name].verdict != "worse":
-            yield HarmRow(
-                kind="segment",
-                variation=row.variation,
-                metric=row.name,
-                attribute=row.attribute,
-                value=row.value,
-                text=f"Worse on {plain(row.name)} for {row.attribute} {row.value} ({change(row)}).",
-            )
+        if row.name not in metrics or assessment.rows[row.name].verdict == "worse":
+            continue
+        text = f"Worse on {plain(row.name)} for {row.attribute} {row.value} ({change(row)})"
+        harm = HarmRow(
+            kind="segment",
+            variation=row.variation,
+            metric=row.name,
+            attribute=row.attribute,
+            value=row.value,
+            text=f"{text}.",
+        )
+        if row.verdict == "worse":
+            yield _breaking(harm)
+        elif _is_doubtful(row, metrics[row.name]):
+            advice = "If you exclude this segment, the others keep their result."
+            yield Objection("segment", f"{text}, probably by more than the margin. {advice}", metrics=[row.name])
 
 
-def _recent_harms(assessment: Assessment) -> Iterator[HarmRow]:
+def _recent_objections(assessment: Assessment) -> Iterator[Objection]:
     """Yield the metrics that recent traffic shows to be worse, though the first windows of all units do not."""
     if assessment.observed.phase == "internal":
         return
 
     trial = assessment.trial
     recent = [(metric, trial.metrics[metric.name]) for metric in assessment.deciding]
-    standard = Standard(assessment.budget.recent(len(recent) + 1), may_win=False)
+    standard = Standard(assessment.budget.recent(len(recent) + 1))
     for metric, seen in [*recent, (UNANSWERED, trial.calls.unanswered)]:
         overall = assessment.rows.get(metric.name) or assessment.effect_row(metric, seen.overall, standard)
         if overall.verdict == "worse" or seen.coverage.problem:
             continue
+
         rows = {days: assessment.effect_row(metric, pair, standard) for days, pair in seen.recent.items()}
-        if days := next((days for days, row in rows.items() if row.verdict == "worse"), None):
-            text = f"Worse on {plain(metric.name)} in the traffic of the {days} ({change(rows[days])})."
-            yield HarmRow(
-                kind="recent", variation=assessment.names.candidate, metric=metric.name, value=days, text=text
-            )
+        worse = [days for days, row in rows.items() if row.verdict == "worse"]
+        doubtful = [days for days, row in rows.items() if _is_doubtful(row, metric)]
+        for days in [*worse, *doubtful][:1]:
+            text = f"Worse on {plain(metric.name)} in the traffic of the {days} ({change(rows[days])})"
+            if worse:
+                name = assessment.names.candidate
+                yield _breaking(HarmRow(kind="recent", variation=name, metric=metric.name, value=days, text=f"{text}."))
+            else:
+                yield Objection("recent", f"{text}, probably by more than the margin.", metrics=[metric.name])
+
+
+def _is_doubtful(row: EffectRow, metric: Metric | Ratio) -> bool:
+    """Return whether harm is shown, and only its size is not. That is no reason to pause, but none to expand either."""
+    return row.verdict == "open" and looks_worse(row, metric)
+
+
+def _breaking(harm: HarmRow) -> Objection:
+    return Objection(harm.kind, harm.text, breaks=True, metrics=[harm.metric], harm=harm)

@@ -6,12 +6,13 @@ from datetime import timedelta
 import pytest
 
 from readout.checks import graded
-from readout.observed import Calls, Coverage, Losses, SignalSeen
+from readout.observed import Calls, Coverage, Losses, Segment, SignalSeen
 from readout.proofs.evidence import refused_unequally
 from readout.readout import readout
 from sinks.population.cohort import Both
 from tests.readout.lakes import BEGIN
 from tests.readout.observations import observation, with_metric, with_trial
+from tests.readout.releases import row
 
 BETTER, WORSE, EQUAL = {"solved": 0.7}, {"solved": 0.5}, {}
 SIGNAL = SignalSeen("abcdef0123", BEGIN, "candidate", "severe", "Fallbacks", holds=True)
@@ -35,6 +36,7 @@ def rules(observed):
 
 
 ROLLED_BACK = Calls(is_running=Both(control=True, candidate=False), quiet_days=Both(0, 2))
+ABANDONED = replace(ROLLED_BACK, quiet_days=Both(0, 7))
 ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), quiet_days=Both(2, 0))
 
 
@@ -46,11 +48,15 @@ ROLLED_OUT = Calls(is_running=Both(control=False, candidate=True), quiet_days=Bo
         ("canary", BETTER, None, "start_test", None),
         ("canary", WORSE, None, "roll_back", "roll_back"),
         ("canary", {"refunds": 0.2}, None, "pause", "pause"),
-        ("canary", EQUAL, ROLLED_BACK, "keep_control", None),
+        ("canary", EQUAL, ROLLED_BACK, "resume", None),
+        ("canary", EQUAL, ABANDONED, "keep_control", None),
         ("ab", BETTER, None, "expand", "expand"),
         ("ab", EQUAL, None, "continue", "continue"),
         ("ab", WORSE, ROLLED_BACK, "roll_back", "roll_back"),
-        ("ab", EQUAL, ROLLED_BACK, "keep_control", None),
+        ("ab", EQUAL, ROLLED_BACK, "resume", None),
+        ("ab", EQUAL, ROLLED_OUT, "resume", None),
+        ("ab", EQUAL, ABANDONED, "keep_control", None),
+        ("decision", EQUAL, ROLLED_BACK, "keep_control", None),
         ("ab", BETTER, ROLLED_OUT, "make_default", "expand"),
         ("offline", BETTER, None, None, None),
         ("offline", WORSE, None, "roll_back", "roll_back"),
@@ -152,10 +158,50 @@ def test_the_final_analysis_also_decides_the_guardrails():
     assert readout(observed).next_step == "make_default"
 
 
+@pytest.mark.parametrize(("days_to_end", "is_known_at_end"), [(1, False), (10, True), (60, False)])
+def test_the_forecast_counts_on_a_final_analysis_that_will_have_enough_units(days_to_end, is_known_at_end):
+    observed = in_state("ab", BETTER, units=10_000, margins={"reopened": 0.006, "refunds": 0.05})
+    end = observed.as_of + timedelta(days=days_to_end)
+    ready_at = row(readout(replace(observed, planned_end=end)), "reopened").ready_at
+    assert observed.as_of + timedelta(days=5) < ready_at < observed.as_of + timedelta(days=60)
+    assert (ready_at == end + timedelta(days=1)) == is_known_at_end
+
+
 def test_the_final_analysis_ends_a_test_that_is_only_as_good():
     observed = in_state("ab", EQUAL, margins={"solved": 0.05})
     final = observed.trials["candidate"].metrics["solved"].overall
     assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
+
+
+def test_a_rollback_after_the_final_analysis_is_no_interruption():
+    observed = in_state("ab", EQUAL, calls=ROLLED_BACK)
+    final = observed.trials["candidate"].metrics["solved"].overall
+    assert steps(with_metric(observed, "solved", final=final)) == ("keep_control", None)
+
+
+def test_a_candidate_that_stops_while_another_is_tested_was_dropped():
+    observed = with_trial(observation({"fast": EQUAL, "large": EQUAL}), "fast", calls=ROLLED_BACK)
+    assert readout(observed).next_steps == {"fast": "keep_control", "large": "continue"}
+    assert readout(with_trial(observed, "large", calls=ROLLED_BACK)).next_steps == {"fast": "resume", "large": "resume"}
+
+
+@pytest.mark.parametrize(
+    ("solved", "units", "steps_by_rule"),
+    [
+        (0.3, 5_000, {"segment": "exclude_segment", "recent": "pause"}),
+        (0.4, 400, {"segment": "continue", "recent": "continue"}),  # worse, and probably beyond the margin
+        (0.52, 5_000, {"segment": "expand", "recent": "expand"}),  # worse, but probably within it
+        (0.4, 50, {"segment": "expand", "recent": "expand"}),  # perhaps chance
+    ],
+)
+@pytest.mark.parametrize("rule", ["segment", "recent"])
+def test_harm_to_some_units_holds_a_winner_unless_it_is_probably_within_the_margin(rule, solved, units, steps_by_rule):
+    part = observation({"candidate": {"solved": solved}}, units=units).trials["candidate"].metrics["solved"].overall
+    changes = {"segments": [Segment("plan", "team", part)]} if rule == "segment" else {"recent": {"last day": part}}
+    observed = with_metric(in_state("ab", BETTER, margins={"solved": 0.12}), "solved", **changes)
+    step = steps_by_rule[rule]
+    assert readout(observed).next_step == step
+    assert ((rule, "solved") in rules(observed)) == (step != "expand")
 
 
 def test_a_control_that_ran_another_route_proves_nothing():

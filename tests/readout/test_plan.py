@@ -12,18 +12,19 @@ from contracts.comparison import Arm, half_width
 from contracts.flags import load_contract
 from contracts.margins import Margin
 from readout.plan import Design, Figures, Yield, plan, smallest_change, units_to_show
+from readout.statistics import Level
 from tests.commands import run
 from tests.contracts.records import CONTRACT, EXAMPLE
 from tests.readout.lakes import FLAG, experiment, written
 
-DESIGN = Design("proportion", tuned_to=4_000, alpha=0.01)
+DESIGN = Design("proportion", Level(0.01, tuned_to=4_000))
 CORRECTED = Arm(0, 0.114, 0.101)
 
 
 @pytest.mark.parametrize("share", [0.5, 0.05])
 @pytest.mark.parametrize("change", [0.3, 0.01, 0.0005])
 def test_a_change_is_shown_by_the_first_size_that_can_show_it(change: float, share: float) -> None:
-    design = Design("proportion", 4_000, 0.01, share)
+    design = Design("proportion", Level(0.01, 4_000), share)
     units = units_to_show(CORRECTED, change, design)
     assert units is not None
     assert smallest_change(CORRECTED, units, design) < change <= smallest_change(CORRECTED, units - 1, design)
@@ -34,7 +35,7 @@ def test_about_half_of_the_tests_show_a_change_at_the_planned_size() -> None:
     assert units is not None
     shares = rng.binomial(units // 2, [0.114, 0.134], (1_000, 2)) / (units // 2)
     arms = [[Arm(units // 2, share, share * (1 - share)) for share in pair] for pair in shares.tolist()]
-    shown = [b.value - a.value > half_width(a, b, DESIGN.tuned_to, DESIGN.alpha, rare=1) for a, b in arms]
+    shown = [b.value - a.value > half_width(a, b, 4_000, 0.01, rare=1) for a, b in arms]
     assert 0.4 < np.mean(shown) < 0.6
 
 

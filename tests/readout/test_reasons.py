@@ -33,7 +33,7 @@ BETTER = {"solved": 0.7}
         pytest.param(
             BETTER,
             {},
-            "Continue the test until about 23 June",
+            "Continue the test until about 22 June",
             "Better on solved (+10.0 points), but reopened and refunds could still be worse than is allowed.",
             id="guardrails are open",
         ),
@@ -76,7 +76,7 @@ BETTER = {"solved": 0.7}
         pytest.param(
             BETTER,
             {"more": "  minimumUnits: 15000\n"},
-            "Continue the test until about 22 June",
+            "Continue the test until about 21 June",
             "It is too early to tell: control has 10,000 of the 15,000 units that the flag file asks for, and will "
             "have them around 21 June.",
             id="too few units",
@@ -118,8 +118,8 @@ def test_what_is_not_known_yet_is_said_once_for_the_variation_that_could_be_wors
     reopened, refunds = unknowns(found)
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
     assert float(refunds.could_be.rstrip("%")) > 11
-    assert refunds.known == "25 June"
-    assert words.headline(found) == "Continue the test until about 25 June"
+    assert refunds.known == "24 June"
+    assert words.headline(found) == "Continue the test until about 24 June"
 
 
 @pytest.mark.parametrize(("control", "candidate"), [(0.1, 0.1), (0.1, 0.107), (0.005, 0.005), (0, 0.001)])

@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from benchmarks.intervals import KINDS, SPLITS, false_verdicts, units_for_power
+from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
 from contracts.comparison import FIXED, Arm, boundary, half_width, quantile_arm, weighted_quantile
 from readout.observing.samples import sample_of
 from readout.statistics import Budget, Effect, differ, effect_of, mean_reaches, split_p_value, uneven
@@ -119,6 +119,12 @@ def test_the_primary_metric_gets_most_of_the_error_budget() -> None:
     assert 2 * 30 * budget.segments(30).alpha == pytest.approx(0.01)
 
 
+def test_a_guardrail_shares_five_percent_with_the_final_analysis_if_there_is_one() -> None:
+    planned, unplanned = (Budget(1, 5, 5_000, has_planned_end=each) for each in (True, False))
+    assert planned.guardrail_limit.alpha + planned.final_guardrail_limit.alpha == pytest.approx(2 * 0.05)
+    assert unplanned.guardrail_limit.alpha == pytest.approx(2 * 0.05)
+
+
 def test_a_final_analysis_needs_little_more_than_a_fixed_horizon_test() -> None:
     assert 1.2 < units_for_power(0.6, 0.05, experiments=400, has_final=True) < 1.5
 
@@ -197,3 +203,8 @@ def test_the_standard_error_of_a_quantile_covers_the_spread_of_repeated_samples(
 def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:  # type: ignore[no-untyped-def]
     """For the full table with 1,000 experiments each, see docs/statistics.md."""
     assert false_verdicts(kind, split, experiments=60, units=4_000, looks=20) <= 0.05
+
+
+@pytest.mark.parametrize("name", ["proportion, 50%", "mean, heavy tail", "p95"])
+def test_a_guardrail_that_is_worse_by_its_margin_seldom_passes(name: str) -> None:
+    assert 0 < false_passes(KINDS[name], 0.5, experiments=300, units=4_000, looks=5) <= 0.05

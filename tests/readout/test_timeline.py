@@ -3,6 +3,7 @@
 import pytest
 
 from contracts.errors import UnknownExperiment
+from readout import words
 from tests.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}
@@ -273,6 +274,39 @@ def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, i
     if not is_moved:
         final = play.ask(f"""SELECT "solved, final analysis" FROM ({result.sql}) ORDER BY variation""")  # noqa: S608
         assert [value for (value,) in final] == pytest.approx([row(result).value, row(result).control_value])
+
+
+@pytest.mark.parametrize(
+    ("planned", "actual", "is_final"), [(2, 2, True), (5, 2, False), (2, 5, False), (2.5, 2, True)]
+)
+def test_a_test_that_ends_before_its_decision_date_gets_a_final_analysis_if_that_was_planned(
+    tmp_path, planned, actual, is_final
+):
+    play = Play(tmp_path, decisionDate=str(at(5).date()), states=[("ab", 0), ("decision", planned)])
+    play.traffic(0, 1, 400)
+    play.edit(states=[("ab", 0), ("decision", actual)])
+    for since, until in (1, 3), (3, 6):
+        play.traffic(since, until, 600)
+        assert row(play.read()).is_final == is_final
+
+
+def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dropped(tmp_path):
+    play = Play(tmp_path, metrics=BY_USER, decisionDate=str(at(6).date()))
+    for day, user, bucket in play.visits(400, 0, 6.5, per_day=1):
+        play.call(day, user, "candidate" if bucket < 0.5 or day >= 6 else "control")
+    assert row(play.read(close=False)).is_final
+
+
+def test_a_test_that_is_rolled_back_for_a_day_resumes_with_its_evidence(tmp_path):
+    play = Play(tmp_path, minimumUnits=500)
+    play.traffic(0, 2, 700, gain=0.2)
+    play.traffic(2, 3, 350, split(0))
+    result = play.read()
+    assert (result.next_step, result.proposal) == ("resume", None)
+    assert words.headline(result) == "Resume or end the rollout of candidate"
+
+    play.traffic(3, 5, 700, gain=0.2)
+    assert play.read().next_step == "expand"
 
 
 def test_the_timeline_has_each_days_own_values_and_new_model_versions(tmp_path):

@@ -1,0 +1,61 @@
+"""Tells what a flag file fixed before the first unit came from what was chosen after figures could be seen."""
+
+from collections.abc import Sequence
+from datetime import UTC, date, datetime, time
+
+from contracts.durations import DAY
+from contracts.flags import Contract, Metric, Ratio
+from contracts.times import to_microseconds
+from readout.observed import ordered
+from sinks.committing.contract_store import Release
+from sinks.population.history import History
+from sinks.query.metrics import is_same_question
+
+
+def find_planned_end(history: History, releases: Sequence[Release], first_unit: int) -> int | None:
+    """Return the end of the test in µs, if it was stored before the first unit and has not been moved.
+
+    Whoever moves the decision date or ends the test early may have seen its figures.
+    """
+    contracts = {version.contract.version: version.contract for version in history.own_versions}
+    own = [release for release in releases if release.version in contracts]
+    before = [release for release in own if release.changed_at <= first_unit]
+    if not before:
+        return None
+
+    in_force = [*(contracts[release.version] for release in own[own.index(before[-1]) :]), history.contract]
+    dates = {contract.experiment.decision_date for contract in in_force if contract.experiment}
+    decision_date = dates.pop() if len(dates) == 1 else None
+    if decision_date is None:
+        return None
+
+    planned = _end_of_test(in_force[0], decision_date, first_unit)
+    actual = _end_of_test(history.contract, decision_date, first_unit)
+    if abs(actual - planned) >= DAY:  # a date begins at another time in each time zone
+        return None
+    return min(planned, actual)
+
+
+def find_chosen_later(history: History, first_unit: int) -> list[str]:
+    """Return the metrics that the flag file did not have, or defined otherwise, when the first unit came."""
+    versions = [each.contract for each in history.own_versions if each.used and each.used.until > first_unit]
+    before = {metric.name: metric for metric in (versions or [history.contract])[0].all_metrics}
+
+    def is_new(metric: Metric | Ratio) -> bool:
+        match metric, before.get(metric.name):
+            case (Metric(), Metric() as known):
+                is_same_kind = (metric.kind, metric.per_call) == (known.kind, known.per_call)
+                return not is_same_kind or not is_same_question(metric, known)
+            case (Ratio(), Ratio()):
+                return any(map(is_new, metric.parts))
+            case _:
+                return True
+
+    return [metric.name for metric in ordered(history.contract) if is_new(metric)]
+
+
+def _end_of_test(contract: Contract, decision_date: date, first_unit: int) -> int:
+    """Return the start of the decision date, or of the state `decision` or `cleanup` if that is earlier."""
+    midnight = to_microseconds(datetime.combine(decision_date, time(), UTC))
+    ends = [since for state, since in contract.states if state in {"decision", "cleanup"} and since > first_unit]
+    return min([midnight, *ends])
