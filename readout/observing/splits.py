@@ -59,8 +59,9 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> Imbalance | Non
 def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocation]) -> bool:
     """Return whether a split is that of the allocation in force, or of the one before or after it.
 
-    The flag file and the flag service are never changed at the same instant.
+    The flag file and the flag service are never changed at the same instant. A rollback declares no split.
     """
+    allocations = [each for each in allocations if all(each.shares.get(name) for name in cohort.names)]
     used = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
     not_over = [number for number, span in used.items() if span.until > period.since] or [len(allocations) - 1]
     in_force = [number for number in not_over if number in used and used[number].since < period.until] or not_over[:1]
@@ -68,9 +69,7 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocatio
     after = min((number for number in used if number > max(in_force)), default=len(allocations))
 
     for allocation in allocations[before : after + 1]:
-        shares = [allocation.shares.get(name, 0) for name in cohort.names]
-        if not all(shares):
-            continue
+        shares = [allocation.shares[name] for name in cohort.names]
         p_value = split_p_value([period.control, period.candidate], [share / sum(shares) for share in shares])
         if p_value >= SPLIT_LEVEL / len(cohort.periods):
             return True

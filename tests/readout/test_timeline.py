@@ -72,6 +72,17 @@ def test_a_flag_file_that_follows_days_later_can_still_declare_the_split(tmp_pat
     assert status(play.read(), "assignment") == "shown"
 
 
+def test_a_rollback_does_not_keep_the_next_split_from_declaring_a_ramp_that_the_file_missed(tmp_path):
+    play = Play(tmp_path, allocation=split(0.2))
+    play.traffic(0, 2, 600, split(0.2))
+    play.traffic(2, 3, 400)
+    play.edit(allocation=split(0))
+    play.traffic(3, 4, 300, split(0))
+    play.edit(allocation=split(0.5))
+    play.traffic(4, 5, 400)
+    assert [period.is_declared for period in play.read().periods] == [True, True, None, True]
+
+
 def test_a_candidate_without_any_exposure_is_a_sample_ratio_mismatch(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 1, 300, {"control": 1})
@@ -292,7 +303,7 @@ def test_a_test_that_ends_before_its_decision_date_gets_a_final_analysis_if_that
 
 def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dropped(tmp_path):
     play = Play(tmp_path, metrics=BY_USER, decisionDate=str(at(6).date()))
-    for day, user, bucket in play.visits(400, 0, 6.5, per_day=1):
+    for day, user, bucket in play.visits(400, 0, 7.5, per_day=1):
         play.call(day, user, "candidate" if bucket < 0.5 or day >= 6 else "control")
     assert row(play.read(close=False)).is_final
 
