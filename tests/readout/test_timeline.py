@@ -303,8 +303,9 @@ def test_a_test_that_ends_before_its_decision_date_gets_a_final_analysis_if_that
 
 def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dropped(tmp_path):
     play = Play(tmp_path, metrics=BY_USER, decisionDate=str(at(6).date()))
-    for day, user, bucket in play.visits(400, 0, 7.5, per_day=1):
+    for day, user, bucket in play.visits(600, 0, 7.5, per_day=0.7):
         play.call(day, user, "candidate" if bucket < 0.5 or day >= 6 else "control")
+    play.traffic(6, 7.5, 100, split(1))
     assert row(play.read(close=False)).is_final
 
 
