@@ -243,7 +243,7 @@ class _Case:
         """Return what to do with a candidate that has neither won nor shown harm, and gains no units."""
         if not halt.may_resume:
             return Advice("keep_control", [self.because("ended", halt.text), *reasons])
-        choice = "To resume, split the traffic again: the evidence is kept. To end, start the state decision."
+        choice = "To resume, split the traffic again: the evidence is kept. To end, move to the state decision."
         return Advice("resume", [self.because("interrupted", f"{halt.text} {choice}"), *reasons])
 
     def _too_few(self, minimum: int) -> Iterator[ReasonRow]:

@@ -33,7 +33,7 @@ def of_variation(readout: FullReadout, name: str) -> list[str]:
         return texts
     if step == "roll_back":
         return [*_of_metrics(rows), *texts]
-    if step == "continue" and "minimum_units" in rules:
+    if step in {"continue", "resume"} and "minimum_units" in rules:
         return texts
     if step == "pause" and "worse" not in rules:
         return texts

@@ -16,7 +16,7 @@ from pipeline.partition import Partition, PartitionOptions
 from pipeline.read.fetch import FetchPart
 from pipeline.write.checkpoint import Checkpointer, first_manifest
 from pipeline.write.dead_letters import DeadLetters
-from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import TopicState
 from sinks.storage import LocalStorage
@@ -66,7 +66,7 @@ class LocalWorker:
         )
 
     def use(self, contract: Contract, day: int) -> None:
-        store_release(self._contracts, contract, day)
+        self._contracts.backdate(contract, microseconds_of(day), "simulator")
         self._partition.decoder = _decoder(contract)
 
     def read(self, events: Sequence[Event], day: int) -> None:
@@ -82,13 +82,6 @@ class LocalWorker:
             end = start + len(records)
             self._partition.accept(kind, FetchPart(start, end, records, end, at_end=True), self._now, 0)
         self._manifest = self._checkpointer.checkpoint(self._manifest, self._partition.freeze(0), "due")
-
-
-def store_release(contracts: ContractStore, contract: Contract, day: int) -> None:
-    """Store a version of the flag file as the one in use, changed at a simulated time."""
-    contracts.keep(contract)
-    release = Release(contract.flag_key, contract.version, microseconds_of(day), f"simulator:{contract.file}")
-    contracts.release(release, len(contracts.releases()))
 
 
 def _decoder(*contracts: Contract) -> Decoder:

@@ -32,7 +32,7 @@ from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
 from operations.demo.traffic import RESOLVED, Message
 from pipeline.read import topics
 from pipeline.settings import PREFIX, Settings
-from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.contract_store import ContractStore
 from sinks.query.flag_views import view_name
 from sinks.query.sql_text import quoted
 from sinks.storage import LocalStorage
@@ -219,11 +219,7 @@ def _edit_flag_file(lake: Path, contract: Contract, edited_at: int) -> None:
     A worker dates a new version by its own clock, so the readout would show both edits as made after the test.
     """
     Path(contract.file).write_text(contract.text, encoding="utf-8")
-    store = ContractStore(LocalStorage(lake))
-    store.keep(contract)
-    store.release(
-        Release(contract.flag_key, contract.version, edited_at, f"demo:{contract.file}"), len(store.releases())
-    )
+    ContractStore(LocalStorage(lake)).backdate(contract, edited_at, f"demo:{contract.file}")
 
 
 def _publish(settings: Settings, messages: Sequence[Message]) -> None:

@@ -79,6 +79,11 @@ class ContractStore:
         """Add a release, unless another worker has added one with this number (from 0, without gaps)."""
         self._storage.create_once(f"{_RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
+    def backdate(self, contract: Contract, changed_at: int, source: str) -> None:
+        """Store a contract and release it as of a time in µs, for a history that is played while no worker runs."""
+        self.keep(contract)
+        self.release(Release(contract.flag_key, contract.version, changed_at, source), len(self.releases()))
+
 
 def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str | None = None) -> list[Contract]:
     """Return the contracts of a flag, or of all; the newest version of each flag is last.

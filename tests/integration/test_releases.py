@@ -12,7 +12,6 @@ from benchmarks.releases.release import History, play
 from benchmarks.releases.replay import describe
 from benchmarks.releases.scenario import Scenario, microseconds_of
 from benchmarks.releases.services import Event
-from benchmarks.releases.worker import store_release
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from operations.demo.traffic import Message
@@ -36,7 +35,7 @@ class KafkaWorker:
 
     def use(self, contract: Contract, day: int) -> None:
         # The worker would date the edit by its own clock, so the lake gets it first, and the file the same time.
-        store_release(ContractStore(LocalStorage(self.lake)), contract, day)
+        ContractStore(LocalStorage(self.lake)).backdate(contract, microseconds_of(day), "simulator")
         edited = self._deployment.home / "edited.yaml"
         edited.write_text(contract.text)
         os.utime(edited, ns=(microseconds_of(day) * 1_000,) * 2)

@@ -10,7 +10,7 @@ from contracts.times import to_microseconds
 from readout import words
 from readout.lake import observe
 from readout.readout import readout
-from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
@@ -138,10 +138,9 @@ class Play:
 
     def _store(self, day, fields):
         self.fields |= fields
-        contract, store = self.contract(), ContractStore(self.storage)
+        contract = self.contract()
         self.lab.contracts = (contract,)
-        store.keep(contract)
-        store.release(Release("route", contract.version, to_microseconds(at(day)), "here"), len(store.releases()))
+        ContractStore(self.storage).backdate(contract, to_microseconds(at(day)), "here")
 
 
 def row(result, name="solved", variation="candidate"):
