@@ -1,7 +1,7 @@
 """A candidate's metrics with their verdicts, in the rows of a readout."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -9,10 +9,11 @@ from typing import Any, Final
 
 from contracts.comparison import tuned_to
 from contracts.flags import Contract, Metric, Ratio
+from contracts.times import to_microseconds
 from readout.forecast import Forecast
 from readout.format import rounded, to_second
-from readout.observed import MANY, MetricSeen, Observed, Pair, Sample, Trial, ordered
-from readout.result import EffectRow, MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
+from readout.observed import MANY, NOTHING, MetricSeen, Observed, Pair, Sample, Segment, Trial, ordered
+from readout.result import GOOD, EffectRow, MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
 from readout.statistics import Budget, Interval, Level
 from readout.verdicts import Comparison, Standard, compare, looks_worse, values_needed
 from sinks.population.cohort import Both
@@ -80,6 +81,16 @@ class Assessment:
         return self.is_concurrent and self.observed.phase != "internal"
 
     @property
+    def is_decided(self) -> bool:
+        """Whether the flag file has ended the test, by a later state or a later experiment."""
+        state = self.contract.state_at(to_microseconds(self.observed.as_of))
+        return state in {"decision", "cleanup"} or self.observed.is_superseded
+
+    @property
+    def gains_units(self) -> bool:
+        return not self.is_decided and all(self.trial.calls.is_running)
+
+    @property
     def has_final(self) -> bool:
         """Whether the final analysis has taken place, with enough units."""
         final = self.trial.metrics[self.primary_metric.name].final if self.primary_metric else None
@@ -114,6 +125,8 @@ class Assessment:
 
     def row(self, metric: Metric | Ratio, seen: MetricSeen) -> MetricRow:
         """Return the row of a metric."""
+        if seen.coverage.problem:  # what little joined, or counts as 0, would mislead
+            seen = replace(seen, overall=Both(NOTHING, NOTHING), declared=None, final=None)
         pair, comparison = self._judge(metric, seen)
         comparison = replace(comparison, verdict=self._verdict(metric, seen, comparison.verdict))
         coverage = seen.coverage
@@ -147,22 +160,12 @@ class Assessment:
     @cached_property
     def segments(self) -> list[SegmentRow]:
         """Metrics by segment, with the margins of all units. These comparisons share one error rate."""
-        pairs = [
-            (metric, segment)
-            for metric in ordered(self.contract)
-            for segment in self.trial.metrics[metric.name].segments
-        ]
-        level = self.budget.segments(len(pairs))
-        return [
-            SegmentRow(
-                **self._cells(metric, segment.pair, self._compare(segment.pair, metric, standard)),
-                attribute=segment.attribute,
-                value=segment.value,
-                treatment_value=_value(segment.pair.candidate),
-            )
-            for metric, segment in pairs
-            for standard in [replace(self._standard(metric), level=level, limit=None)]
-        ]
+        return self._segment_rows(lambda seen: seen.segments, self.budget.segments)
+
+    @cached_property
+    def recent_segments(self) -> list[SegmentRow]:
+        """The same for recent traffic."""
+        return self._segment_rows(lambda seen: seen.recent_segments, self.budget.recent)
 
     def trends(self) -> Iterator[Trend]:
         """Yield for each metric how its effect has developed."""
@@ -178,6 +181,23 @@ class Assessment:
         """Return whether a metric is likely to be beyond its margin, though that is not shown yet."""
         likely = self.effect_row(metric, self.trial.metrics[metric.name].overall, Standard(_LIKELY))
         return looks_worse(likely, metric)
+
+    def _segment_rows(
+        self, segments_of: Callable[[MetricSeen], Sequence[Segment]], shared_by: Callable[[int], Level]
+    ) -> list[SegmentRow]:
+        metrics = ordered(self.contract)
+        pairs = [(metric, segment) for metric in metrics for segment in segments_of(self.trial.metrics[metric.name])]
+        level = shared_by(len(pairs))
+        return [
+            SegmentRow(
+                **self._cells(metric, segment.pair, self._compare(segment.pair, metric, standard)),
+                attribute=segment.attribute,
+                value=segment.value,
+                treatment_value=_value(segment.pair.candidate),
+            )
+            for metric, segment in pairs
+            for standard in [replace(self._standard(metric), level=level, limit=None)]
+        ]
 
     def _standard(self, metric: Metric | Ratio) -> Standard:
         return Standard(
@@ -197,10 +217,10 @@ class Assessment:
         overall = self._compare(seen.overall, metric, standard)
 
         # A period whose split is not as declared counts for harm, but not for a win.
-        if seen.declared is not None and overall.verdict in {"better", "as_good"}:
+        if seen.declared is not None and overall.verdict in GOOD:
             declared = self._compare(seen.declared, metric, standard)
             if declared.verdict != "better":
-                overall = replace(overall, verdict=declared.verdict)
+                overall = replace(overall, verdict="open" if declared.verdict == "too_few" else declared.verdict)
 
         if seen.final is None or not self.has_final or overall.verdict in {"better", "worse"}:
             return seen.overall, overall
@@ -215,7 +235,7 @@ class Assessment:
 
     @property
     def _forecast(self) -> Forecast:
-        return Forecast(self.observed, self.names, self.budget)
+        return Forecast(self.observed, self.names, self.budget, self.gains_units)
 
     @property
     def _minimum_units(self) -> int:

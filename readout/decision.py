@@ -17,7 +17,7 @@ from readout.proofs.control import prove_control
 from readout.proofs.evidence import prove_evidence
 from readout.proofs.execution import prove_execution
 from readout.proofs.proof import Objection, Proof
-from readout.result import MetricRow, NextStep, Proposal, ReasonRow, Rule, Verdict
+from readout.result import GOOD, MetricRow, NextStep, Proposal, ReasonRow, Rule
 
 QUESTIONS: Final[Mapping[State | None, str]] = {
     None: "Has the experiment begun?",
@@ -41,8 +41,6 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
 
 _INTERNAL_UNITS: Final = 20
 _CANARY_TIME: Final = timedelta(days=1)
-
-_GOOD: Final[Sequence[Verdict]] = ("better", "as_good")
 
 _HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
 """What shows harm without a comparison."""
@@ -73,9 +71,8 @@ def prove(assessment: Assessment) -> list[Proof]:
 def advise(assessment: Assessment, proofs: Sequence[Proof], state: State | None) -> Advice:
     """Return the next step. Harm comes first in every state, unless the candidate is already out of use for good."""
     case = _Case(assessment, proofs)
-    is_decided = state in {"decision", "cleanup"} or assessment.observed.is_superseded
     harm = case.harm()
-    if harm and (not is_decided or (assessment.trial.calls.is_running.candidate and case.is_current)):
+    if harm and (not assessment.is_decided or (assessment.trial.calls.is_running.candidate and case.is_current)):
         return harm
 
     if state == "cleanup" and case.is_current and case.is_cleaned_up(is_harmful=harm is not None):
@@ -83,13 +80,20 @@ def advise(assessment: Assessment, proofs: Sequence[Proof], state: State | None)
     if harm:
         return Advice("keep_control", harm.reasons)
     if assessment.observed.phase == "ab":
-        return case.after_test(state, is_decided=is_decided)
-    return case.before_test(state, is_decided=is_decided)
+        return case.after_test(state)
+    return case.before_test(state)
 
 
 def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
     """Return the step that a flag with several candidates shows first."""
     return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
+
+
+def _is_confined_to_segments(broken: Sequence[Objection], worse: Sequence[MetricRow]) -> bool:
+    """Return whether segments are harmed, and explain every metric that is worse overall or in recent traffic."""
+    explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
+    harmed = {row.name for row in worse} | {metric for objection in broken for metric in objection.metrics}
+    return bool(explained) and harmed == explained and all(each.rule in {"segment", "recent"} for each in broken)
 
 
 @dataclass(frozen=True)
@@ -115,14 +119,14 @@ class _Case:
         is_sound = not any(objection.rule in _HIDES_HARM for objection in broken)
         if is_sound and any(row.role == "primary" for row in worse):
             return Advice("roll_back", reasons)
-        if broken and not worse and all(objection.rule == "segment" for objection in broken):
+        if _is_confined_to_segments(broken, worse):
             return Advice("exclude_segment", reasons)
         return Advice("pause", reasons) if reasons else None
 
-    def before_test(self, state: State | None, *, is_decided: bool) -> Advice:
-        if state == "offline" and not is_decided:
+    def before_test(self, state: State | None) -> Advice:
+        if state == "offline" and not self.assessment.is_decided:
             return Advice(None, [])
-        if is_decided:
+        if self.assessment.is_decided:
             return self._after_halt(Halt("The rollout ended before the test began."))
 
         halt = find_traffic_halt(self.assessment)
@@ -153,23 +157,24 @@ class _Case:
             return Advice("continue", waits)
         return Advice("start_test", [self.because("canary", "The canary shows no harm.")])
 
-    def after_test(self, state: State | None, *, is_decided: bool) -> Advice:
+    def after_test(self, state: State | None) -> Advice:
         is_running = self.assessment.trial.calls.is_running
         waits = self._waits()
         reasons = waits or self._gains()
         if state == "cleanup" and self.is_current:
             loser = self.assessment.names.candidate if waits else self.assessment.names.control
-            reasons = [self.because("still_runs", f"The route of {loser} has still run in the last day."), *reasons]
+            text = f"The route of {loser} has still run in the last day, if only as a fallback."
+            reasons = [self.because("still_runs", text), *reasons]
 
-        if state == "offline" and not is_decided:
+        if state == "offline" and not self.assessment.is_decided:
             return Advice(None, reasons)
         if not waits:
-            return Advice("make_default" if is_decided or not is_running.control else "expand", reasons)
+            return Advice("make_default" if self.assessment.is_decided or not is_running.control else "expand", reasons)
 
         if self.assessment.has_final and not self._has_gain:
             return self._after_halt(Halt("The final analysis is done."), reasons)
 
-        halt = Halt("The test has ended.") if is_decided else find_traffic_halt(self.assessment)
+        halt = Halt("The test has ended.") if self.assessment.is_decided else find_traffic_halt(self.assessment)
         if halt is None:
             return Advice("continue", reasons)
         if awaits_values(self.assessment):
@@ -201,7 +206,7 @@ class _Case:
         """Whether the primary metric is better, or as good while another one is better."""
         primary = self.assessment.primary
         is_any_better = any(row.verdict == "better" for row in self.assessment.rows.values())
-        return primary is not None and primary.verdict in _GOOD and is_any_better
+        return primary is not None and primary.verdict in GOOD and is_any_better
 
     def _waits(self) -> list[ReasonRow]:
         """Return what keeps the candidate from winning."""
@@ -221,18 +226,19 @@ class _Case:
 
         if not self._has_gain:
             yield from self._by_verdicts([primary])
-        yield from self._by_verdicts(row for row in self._deciding if row is not primary and row.verdict not in _GOOD)
+        yield from self._by_verdicts(row for row in self._deciding if row is not primary and row.verdict not in GOOD)
 
         if lack := assessment.needed:
             units = f"{lack.units:,} of the {lack.minimum:,} {unit_name(assessment.contract.assignment_unit)}"
-            text = f"It is too early to tell: {lack.variation} has {units} that the flag file asks for"
-            if lack.ready_at and all(assessment.trial.calls.is_running):
+            opening = "It is too early to tell: " if assessment.gains_units else ""
+            text = f"{opening}{lack.variation} has {units} that the flag file asks for"
+            if lack.ready_at:
                 text += f", and will have them around {ahead(lack.ready_at, assessment.observed.as_of)}"
             yield self.because("minimum_units", f"{text}.")
         if assessment.runs_until:
             days = assessment.trial.metrics[primary.name].days
             text = f"The primary metric is known for {days:.1f} days of entry"
-            if all(assessment.trial.calls.is_running):
+            if assessment.gains_units:
                 yield self.because(
                     "minimum_days", f"{text}; minimumDays is reached around {day(assessment.runs_until)}."
                 )

@@ -10,6 +10,7 @@ from readout.format import to_second
 from readout.observed import MetricSeen, Observed
 from readout.plan import Design, units_to_show
 from readout.statistics import Budget, Level
+from readout.verdicts import contrast_needed
 from sinks.population.cohort import Both
 
 _LONGEST_DAYS: Final = 365
@@ -25,9 +26,12 @@ class Forecast:
     observed: Observed
     names: Both[str]
     budget: Budget
+    gains_units: bool
 
     def ready_at(self, metric: Metric | Ratio, seen: MetricSeen, margin: Margin) -> datetime | None:
         """Return when it will be known that a metric is within its margin, if there is no difference."""
+        if seen.contrast < contrast_needed(metric):
+            return None
         last_entry = self._last_entry(metric, seen, margin, self.budget.deciding(metric.role))
 
         end = self.observed.planned_end
@@ -40,7 +44,7 @@ class Forecast:
     def when(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have so many units more."""
         trial = self.observed.trials[self.names.candidate]
-        if not trial.periods or max(trial.calls.quiet_days) > _WEEKEND_DAYS:
+        if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) > _WEEKEND_DAYS:
             return None
 
         latest = trial.periods[-1]  # its split holds from now on

@@ -16,7 +16,7 @@ from readout.observed import INCIDENTS, MANY, Losses, Observed, SignalSeen
 from readout.observing import records, timeline
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
-from readout.observing.sources import attribute_names
+from readout.observing.segments import choose_attributes, choose_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
 from readout.saved import Checkpoints
 from signals.signal import Signal
@@ -36,9 +36,6 @@ _SETTINGS: Final = """
     SET streaming_buffer_size = '100MB';  -- so that it keeps working while Python takes the entries
     SET preserve_insertion_order = false;
 """
-
-_MOST_ATTRIBUTES: Final = 8
-"""That form segments, if the flag file lists none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +106,9 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
     if contract.control is None or not contract.all_metrics:
         return replace(observed, units=_count_units(connection, history))
 
-    population = Population(connection, history, observed.phase, contract.control, _attributes(connection, contract))
+    attributes = choose_attributes(connection, contract)
+    segments = choose_names(connection, contract, attributes)
+    population = Population(connection, history, observed.phase, contract.control, attributes, segments)
     groups = population.groups()
     entered = entry_span([*groups.values()])
     losses, gaps = records.read_losses(population, entered)
@@ -140,6 +139,7 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
         notes=[
             *timeline.describe_restarts(population),
             *timeline.describe_outages(history, entered),
+            *timeline.describe_exclusions(history),
             *gaps,
             *_absent_attributes(population, groups),
             *records.describe_stand_ins(population, entered),
@@ -155,15 +155,6 @@ def _count_units(connection: duckdb.DuckDBPyConnection, history: History) -> dic
     entries = Population(connection, history, "ab", first).entries(0)
     counts = {name: len(entries.group(name, PHASE)) for name in dict.fromkeys([first, *contract.variations])}
     return {name: count for name, count in counts.items() if count or name == contract.control}
-
-
-def _attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> list[str]:
-    """Return the attributes that form segments: those that the flag file lists, or else those that exposures have."""
-    units = {metric.unit for metric in contract.all_metrics}
-    if contract.attributes is not None:
-        return [name for name in contract.attributes if name not in units]
-    names = attribute_names(connection, contract.flag_key)
-    return [name for name, repeats in names.items() if repeats and name not in units][:_MOST_ATTRIBUTES]
 
 
 def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> Iterator[str]:

@@ -14,6 +14,9 @@ from sinks.population.history import Phase
 MANY: Final = 100
 """Units that could have a value: if none of so many has one, that is no chance."""
 
+RECENT_SEGMENTS: Final = "last 3 days"
+"""The recent traffic whose segments are compared too."""
+
 INCIDENTS: Final = {
     "fallback": "fallback",
     "failure": "failed",
@@ -77,6 +80,8 @@ class Coverage:
     """Whether its events still come, but without the field."""
     problem: str | None = None
     """Why it gives no usable value at all."""
+    stray_id: str | None = None
+    """The ID in one of many rows that came during the last gap, and belong to none of its units."""
     pending_units: int = 0
     """Units whose window has not ended."""
 
@@ -102,6 +107,8 @@ class MetricSeen:
     segments: Sequence[Segment] = ()
     recent: Mapping[str, Pair] = field(default_factory=dict)
     """All traffic of the last days, by the name of the scope."""
+    recent_segments: Sequence[Segment] = ()
+    """Of the scope `RECENT_SEGMENTS`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +135,9 @@ class Calls:
     """The shares of the candidate's calls that ran its own route, and control's."""
     own_route_lately: float = 1.0
     """The first of these in the last day."""
+    latest_unanswered: Pair = Both(NOTHING, NOTHING)  # noqa: RUF009 - immutable
+    latest_fallbacks: Sample = NOTHING
+    """Both are shares of the calls in the candidate's last day of traffic, in which control may have had none."""
     is_running: Both[bool] = Both(control=True, candidate=True)  # noqa: RUF009 - immutable
     """Whether each still gets traffic."""
     quiet_days: Both[int] = Both(0, 0)  # noqa: RUF009 - immutable

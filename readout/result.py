@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct, field
 
@@ -12,6 +12,8 @@ from contracts.margins import Margin
 
 Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
 """`as_good` is within the margin; `unfit` if variations differ in which units have a value, so that nobody can win."""
+
+GOOD: Final[Sequence[Verdict]] = ("better", "as_good")
 
 Grade = Literal["clean", "contaminated", "blocked"]
 Proposal = Literal["expand", "continue", "pause", "roll_back"]

@@ -130,9 +130,8 @@ def _several(readout: FullReadout, scale: MarginScale, length: int) -> Table:
         )
         for row in rows:
             figures = amount(row.value, row.kind), words.units(row.units, row.known)
-            table.add_row(
-                Text(f"  {row.variation}"), *figures, *_drawn(row, scale, length), change(row), _verdict(readout, row)
-            )
+            name = Text.assemble(f"  {row.variation} ", (words.own_control(row, first), "dim"))
+            table.add_row(name, *figures, *_drawn(row, scale, length), change(row), _verdict(readout, row))
     return table
 
 

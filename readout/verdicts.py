@@ -103,7 +103,7 @@ def looks_worse(row: EffectRow, metric: Metric | Ratio) -> bool:
     return improvement.high < 0 and improvement.estimate < -margin
 
 
-def contrast_needed(metric: Metric | Ratio) -> float:
+def contrast_needed(metric: Metric | Ratio | EffectRow) -> float:
     """Return the contrast below which non-inferiority cannot be shown. A quantile does not scale with dilution."""
     return 0.95 if metric.quantile else 0.5
 

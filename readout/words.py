@@ -10,6 +10,7 @@ from contracts.margins import Margin
 from readout.format import ahead, amount, day, duration, label, listed, moment, unit_name
 from readout.reasons import of_test, of_variation, reasons
 from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout
+from readout.verdicts import contrast_needed
 
 VERDICTS: Final = {
     "better": "better",
@@ -50,6 +51,7 @@ _DAY_S: Final = 86_400
 _NEVER: Final = datetime.max.replace(tzinfo=UTC)
 _OPEN: Final = ("open", "too_few")
 _UNDECIDED: Final[Sequence[NextStep]] = ("continue", "pause", "start_test", "resume", "keep_control")
+_HALTED: Final[Mapping[NextStep | None, str]] = {"keep_control": "not in this test", "resume": "only if resumed"}
 _WIDEST: Final = 0.5
 """Of control: nobody would choose a wider margin, so none is suggested."""
 _FEW_POINTS: Final = 0.02
@@ -75,7 +77,7 @@ def headline(readout: Readout) -> str:
         names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
         return _HEADLINES[readout.next_step].format(listed(names), control=readout.control)
 
-    if any(reason.rule == "ended" for reason in readout.reasons if readout.next_steps[reason.variation] == "continue"):
+    if any(_has_ended(readout, name) for name, step in readout.next_steps.items() if step == "continue"):
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     ready = _until(readout)
@@ -126,6 +128,10 @@ def _too_late(readout: FullReadout) -> list[str]:
     return []
 
 
+def _has_ended(readout: FullReadout, variation: str) -> bool:
+    return any(reason.rule == "ended" and reason.variation == variation for reason in readout.reasons)
+
+
 def _until(readout: FullReadout) -> datetime | None:
     """Return when all will be known that a decision waits for; the end of time if that is not foreseeable.
 
@@ -156,21 +162,28 @@ def unknowns(readout: FullReadout) -> Iterator[Unknown]:
         could_be, allowed = _worse(row, row.could_lose), _worse(row, row.allowed.amount)
         if could_be == allowed and row.could_lose is not None:  # it is worse, but not in these digits
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
-        if row.problem:
-            known = "not read"
-        elif readout.next_steps[row.variation] == "keep_control":
-            known = "not in this test"
-        elif readout.next_steps[row.variation] == "resume":
-            known = "only if resumed"
-        elif row.is_provisional:
-            known = "in the test"
-        elif row.ready_at:
-            known = ahead(row.ready_at, readout.as_of)
-        elif not row.units or not row.control_units:
-            known = f"after {day(readout.from_ + timedelta(seconds=row.window))}"
-        else:
-            known = "not within a year" if row.allowed.amount else "never: name a margin"
-        yield Unknown(row, could_be, allowed, known)
+        yield Unknown(row, could_be, allowed, _why_not_in_test(readout, row) or _when_known(readout, row))
+
+
+def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
+    """Say why a metric is not gaining the units of a running A/B test; None if it is."""
+    if row.problem:
+        return "not read"
+    if halted := _HALTED.get(readout.next_steps[row.variation]):
+        return halted
+    if row.is_provisional:
+        return "in the test"
+    return "with the last values, if at all" if _has_ended(readout, row.variation) else None
+
+
+def _when_known(readout: FullReadout, row: MetricRow) -> str:
+    if row.ready_at:
+        return ahead(row.ready_at, readout.as_of)
+    if not row.units or not row.control_units:
+        return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
+    if row.contrast < contrast_needed(row):
+        return "never: too diluted"
+    return "not within a year" if row.allowed.amount else "never: name a margin"
 
 
 def unknowns_title(readout: FullReadout) -> str:
@@ -242,6 +255,12 @@ def units(of: int, known: float) -> str:
     return f"{of:,}" if with_value == of else f"{with_value:,} of {of:,}"
 
 
+def own_control(row: MetricRow, shown: MetricRow) -> str:
+    """Return a variation's value of control if it is not the one shown, as when it ran at other times; else nothing."""
+    own = amount(row.control_value, row.kind)
+    return "" if own == amount(shown.control_value, shown.kind) else f"against {own}"
+
+
 def notes(row: MetricRow) -> str:
     """Say what a reader should know of a metric besides its figures; often nothing."""
     found = [
@@ -283,4 +302,6 @@ def segments(readout: FullReadout) -> str:
         return f"Harmed: {listed(names)}"
     if any(reason.rule == "segment" for reason in readout.reasons):
         return "A segment is worse, probably by more than the margin"
+    if any(row.verdict == "worse" and row.role != "other" for row in readout.metrics):
+        return "The harm is not shown to be confined to a segment"
     return "No segment is shown to be harmed"

@@ -7,12 +7,12 @@ import numpy as np
 
 from contracts.durations import DAY
 from contracts.flags import Metric, Ratio
-from readout.observed import Calls, MetricSeen, Pair
-from readout.observing.samples import Sampler, share_of
+from readout.observed import Calls, MetricSeen, Pair, Sample
+from readout.observing.samples import Sampler, sample_of, share_of
 from sinks.formats.arrays import Booleans
 from sinks.population.cohort import Both, Cohort, Floats, Values
 from sinks.population.entries import Group, Percentages
-from sinks.population.population import Population
+from sinks.population.population import LATEST, Population
 from sinks.population.traffic import ALWAYS, Span
 
 _FEWEST_LATELY: Final = 20  # units that show which route runs
@@ -30,6 +30,7 @@ def read_calls(population: Population, cohort: Cohort, recent: Mapping[str, Coho
 
     ran_lately = _ran_own_route(next(iter(recent.values())))
     own_route_lately = _share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= _FEWEST_LATELY else 1.0
+    latest = population.cohort(cohort.names.candidate, LATEST).groups
     stops = zip(cohort.names, cohort.stops, strict=True)
     return Calls(
         unanswered=MetricSeen(_unanswered(cohort), recent=unanswered_lately),
@@ -37,6 +38,8 @@ def read_calls(population: Population, cohort: Cohort, recent: Mapping[str, Coho
         own_route=_share(_ran_own_route(cohort), weights),
         control_route=_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
         own_route_lately=own_route_lately,
+        latest_unanswered=Both(*(_share_of_calls(group, "unanswered") for group in latest)),
+        latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
         is_running=Both(*(_is_running(population, name, own) for name, own in stops)),
         quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
     )
@@ -71,12 +74,17 @@ def _share(percentages: Percentages, weights: Floats, is_counted: Booleans | Non
 
 def _unanswered(cohort: Cohort) -> Pair:
     """Return the share of calls that failed or were cancelled."""
+    return Sampler(cohort, Both(*(_calls_with(group, "unanswered") for group in cohort.groups))).pair()
 
-    def values_of(group: Group) -> Values:
-        unanswered = group["unanswered"].astype(float)
-        return Values(np.ones(len(group), bool), unanswered > 0, unanswered, group["calls"].astype(float))
 
-    return Sampler(cohort, Both(*map(values_of, cohort.groups))).pair()
+def _share_of_calls(group: Group, counted: str) -> Sample:
+    """Return a share of one variation's calls, without the weights of a comparison."""
+    return sample_of(_calls_with(group, counted), np.ones(len(group)))
+
+
+def _calls_with(group: Group, counted: str) -> Values:
+    calls = group[counted].astype(float)
+    return Values(np.ones(len(group), bool), calls > 0, calls, group["calls"].astype(float))
 
 
 def _is_running(population: Population, variation: str, stops: Sequence[Span]) -> bool:

@@ -33,7 +33,7 @@ _SUMMARY: Final = """
     SELECT
         count(*) FILTER (has_field),
         count(*) FILTER (event_time > (SELECT coalesce(max(event_time), '-infinity') FROM delivered WHERE has_field)),
-        max(unit_id) FILTER (has_field)
+        arg_max(unit_id, (event_time, unit_id)) FILTER (has_field)
     FROM delivered
 """
 
@@ -45,7 +45,7 @@ class _Delivered(NamedTuple):
     since_field: int
     """Rows after the last one that had the metric's field."""
     example: str | None
-    """The ID in one of them."""
+    """The ID in the newest one that has it."""
 
 
 def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, measured: Measurement) -> Coverage:
@@ -55,7 +55,7 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
     has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
     is_silent = sum(map(len, due)) >= MANY and not any((own.is_read & own.is_due).any() for own in measured.values)
 
-    problem, lacks_field = None, False
+    problem, stray_id, lacks_field = None, None, False
     for part in metric.parts:
         problem = problem or population.horizon.unread.get(part.name) or _unit_problem(population, cohort, part)
         if problem or part.reads == "guardrail" or not (has_tail or is_silent):
@@ -66,6 +66,8 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
 
         # A field whose absence has a value may be rare; then only a tail shows that it is gone.
         lacks_field |= delivered.since_field > SURELY_SOME and part.table is None and (has_tail or part.missing is None)
+        if has_tail and delivered.with_field > SURELY_SOME:
+            stray_id = delivered.example
         if is_silent and isinstance(metric, Metric):
             problem = _join_problem(part, cohort, delivered)
 
@@ -75,6 +77,7 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
         has_tail=has_tail,
         lacks_field=lacks_field,
         problem=problem,
+        stray_id=stray_id,
         pending_units=measured.pending_units,
     )
 

@@ -50,6 +50,12 @@ def describe_outages(history: History, entered: Span) -> Iterator[str]:
         yield f"Left out for all variations: offline from {moment(to_datetime(outage.since))} {until}."
 
 
+def describe_exclusions(history: History) -> Iterator[str]:
+    """Say for which segments the result does not hold."""
+    if exclusions := history.contract.exclusions:
+        yield f"The result does not hold for the excluded segments: {listed(exclusions)}."
+
+
 def describe_restarts(population: Population) -> Iterator[str]:
     """Say which comparisons began anew within the experiment."""
     for candidate, since in population.candidates.items():

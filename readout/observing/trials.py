@@ -10,9 +10,10 @@ import numpy as np
 from contracts.durations import DAY, HOUR
 from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime, to_microseconds
-from readout.observed import INCIDENTS, Coverage, MetricSeen, Pair, Point, Segment, Trial, ordered
+from readout.observed import INCIDENTS, RECENT_SEGMENTS, Coverage, MetricSeen, Pair, Point, Segment, Trial, ordered
 from readout.observing.calls import contrast_of, read_calls
 from readout.observing.samples import Sampler
+from readout.observing.segments import Members, find_segments
 from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
 from readout.result import PeriodRow
@@ -25,8 +26,6 @@ from sinks.population.traffic import ALWAYS, Span
 LATELY: Final = 7 * DAY
 """Before the last unit: the time that counts for how fast units come."""
 
-_SEGMENTS: Final = 20  # values of an attribute that are compared, the most frequent ones
-_NO_VALUE: Final = "(none)"  # the segment of the units that lack an attribute
 _POINTS: Final = 24  # of a metric over time
 _FEW_POINTS: Final = 2  # for a large test, since each point reads all units before it
 _LARGE: Final = 2_000_000
@@ -87,15 +86,21 @@ class TrialReader:
         if metric.role != "other":
             seen = replace(seen, final=self._final(sampler, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
-            seen = replace(seen, segments=[*self._segments(sampler, metric.unit)])
+            seen = replace(seen, segments=self._segments(sampler, PHASE, metric.unit))
         if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
-            recent = {
-                scope: Sampler(own, own.measure(metric, so_far=True).values, metric.quantile).pair()
-                for scope, own in self._recent_cohorts(metric.unit).items()
-                if own.is_concurrent
-            }
-            seen = replace(seen, recent=recent)
+            seen = self._with_recent_traffic(seen, metric)
         return seen
+
+    def _with_recent_traffic(self, seen: MetricSeen, metric: Metric | Ratio) -> MetricSeen:
+        recent, segments = {}, []
+        for scope, cohort in self._recent_cohorts(metric.unit).items():
+            if not cohort.is_concurrent:
+                continue
+            sampler = Sampler(cohort, cohort.measure(metric, so_far=True).values, metric.quantile)
+            recent[scope] = sampler.pair()
+            if scope == RECENT_SEGMENTS:
+                segments = self._segments(sampler, scope, metric.unit)
+        return replace(seen, recent=recent, recent_segments=segments)
 
     @cached_property
     def _undeclared(self) -> list[Span]:
@@ -119,14 +124,13 @@ class TrialReader:
             return None
         return sampler.without([*self._undeclared, Span(self.final_at, ALWAYS.until)]).pair()
 
-    def _segments(self, sampler: Sampler, unit: str | None) -> Iterator[Segment]:
-        for (attribute, value), rows in self._segment_rows(unit).items():
-            yield Segment(attribute, value, sampler.pair(rows))
+    def _segments(self, sampler: Sampler, scope: str, unit: str | None) -> list[Segment]:
+        return [Segment(attribute, value, sampler.pair(rows)) for attribute, value, rows in self._members(scope, unit)]
 
     @cached_property
-    def _segment_rows(self) -> Callable[[str | None], dict[tuple[str, str], list[Integers]]]:
-        """Gives the same units to all metrics on a unit."""
-        return cache(lambda unit: dict(_find_segments(self._cohort_of(PHASE, unit), self.population.attributes)))
+    def _members(self) -> Callable[[str, str | None], list[Members]]:
+        """Gives the segments of a scope and unit, so that they are found once for all metrics."""
+        return cache(lambda scope, unit: find_segments(self._cohort_of(scope, unit)))
 
     def _recent_cohorts(self, unit: str | None) -> dict[str, Cohort]:
         return {scope: self._cohort_of(scope, unit) for scope in RECENT}
@@ -152,19 +156,6 @@ def entry_span(groups: Sequence[Group]) -> Span | None:
     if not times:
         return None
     return Span(min(int(each[0]) for each in times), max(int(each[-1]) for each in times) + 1)
-
-
-def _find_segments(cohort: Cohort, attributes: Sequence[str]) -> Iterator[tuple[tuple[str, str], list[Integers]]]:
-    """Yield the most frequent values of each attribute, with their units in both groups."""
-    for attribute in attributes:
-        columns = [group.attribute(attribute) for group in cohort.groups]
-        values = [_NO_VALUE if value is None else value for value in columns[0].values]
-        units = np.sum([np.bincount(column.codes, minlength=len(values)) for column in columns], axis=0)
-        present = np.flatnonzero(units).tolist()
-        if [values[code] for code in present] == [_NO_VALUE]:
-            continue
-        for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_SEGMENTS]:
-            yield (attribute, values[code]), [np.flatnonzero(column.codes == code) for column in columns]
 
 
 def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:

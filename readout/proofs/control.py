@@ -5,15 +5,14 @@ from typing import NamedTuple
 
 from contracts.aggregates import traits
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
-from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
-from readout.format import amount, change, plain
+from readout.format import amount, plain
 from readout.observed import Sample, SignalSeen
-from readout.proofs.execution import UNANSWERED
+from readout.proofs.hidden_harm import find_hidden_harm
 from readout.proofs.proof import Objection, Proof, share_metric
-from readout.result import EffectRow, HarmRow
+from readout.result import HarmRow
 from readout.statistics import mean_reaches, quantile_reach
-from readout.verdicts import Standard, looks_worse, values_needed
+from readout.verdicts import values_needed
 
 
 class _Threshold(NamedTuple):
@@ -30,22 +29,26 @@ class _Threshold(NamedTuple):
 def prove_control(assessment: Assessment) -> Proof:
     objections = [
         *_signal_objections(assessment),
-        *map(_breaking, _threshold_harms(assessment)),
-        *_segment_objections(assessment),
-        *_recent_objections(assessment),
+        *map(Objection.of_harm, _threshold_harms(assessment)),
+        *find_hidden_harm(assessment),
     ]
-
-    figure = "No signal is open, and no threshold is exceeded."
-    if assessment.is_comparable:
-        segments = len({(row.attribute, row.value) for row in assessment.segments})
-        where = f"in {segments} segments or " if segments > 1 else ""
-        figure = f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days."
-    return Proof("control", figure, objections)
+    return Proof("control", _figure(assessment), objections)
 
 
 def holds(signal: SignalSeen, variation: str) -> bool:
     """Return whether a signal keeps a variation from being expanded."""
     return signal.holds and signal.variation in {variation, None}
+
+
+def _figure(assessment: Assessment) -> str:
+    is_worse = any(assessment.rows[metric.name].verdict == "worse" for metric in assessment.deciding)
+    if is_worse or not assessment.is_comparable:
+        return "No signal is open, and no threshold is exceeded."
+
+    segments = len({(row.attribute, row.value) for row in assessment.segments})
+    where = f"in {segments} segments or " if segments > 1 else ""
+    when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
+    return f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days{when}."
 
 
 def _signal_objections(assessment: Assessment) -> Iterator[Objection]:
@@ -105,59 +108,3 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
             return _Threshold(metric.name, metric.kind, sample, values_needed(metric), rule.above, below)
         case _:
             return None
-
-
-def _segment_objections(assessment: Assessment) -> Iterator[Objection]:
-    """Yield the harmed segments of metrics that are not known to be worse for all units."""
-    metrics = {metric.name: metric for metric in assessment.deciding}
-    for row in assessment.segments:
-        if row.name not in metrics or assessment.rows[row.name].verdict == "worse":
-            continue
-        text = f"Worse on {plain(row.name)} for {row.attribute} {row.value} ({change(row)})"
-        harm = HarmRow(
-            kind="segment",
-            variation=row.variation,
-            metric=row.name,
-            attribute=row.attribute,
-            value=row.value,
-            text=f"{text}.",
-        )
-        if row.verdict == "worse":
-            yield _breaking(harm)
-        elif _is_doubtful(row, metrics[row.name]):
-            advice = "If you exclude this segment, the others keep their result."
-            yield Objection("segment", f"{text}, probably by more than the margin. {advice}", metrics=[row.name])
-
-
-def _recent_objections(assessment: Assessment) -> Iterator[Objection]:
-    """Yield the metrics that recent traffic shows to be worse, though the first windows of all units do not."""
-    if assessment.observed.phase == "internal":
-        return
-
-    trial = assessment.trial
-    recent = [(metric, trial.metrics[metric.name]) for metric in assessment.deciding]
-    standard = Standard(assessment.budget.recent(len(recent) + 1))
-    for metric, seen in [*recent, (UNANSWERED, trial.calls.unanswered)]:
-        overall = assessment.rows.get(metric.name) or assessment.effect_row(metric, seen.overall, standard)
-        if overall.verdict == "worse" or seen.coverage.problem:
-            continue
-
-        rows = {days: assessment.effect_row(metric, pair, standard) for days, pair in seen.recent.items()}
-        worse = [days for days, row in rows.items() if row.verdict == "worse"]
-        doubtful = [days for days, row in rows.items() if _is_doubtful(row, metric)]
-        for days in [*worse, *doubtful][:1]:
-            text = f"Worse on {plain(metric.name)} in the traffic of the {days} ({change(rows[days])})"
-            if worse:
-                name = assessment.names.candidate
-                yield _breaking(HarmRow(kind="recent", variation=name, metric=metric.name, value=days, text=f"{text}."))
-            else:
-                yield Objection("recent", f"{text}, probably by more than the margin.", metrics=[metric.name])
-
-
-def _is_doubtful(row: EffectRow, metric: Metric | Ratio) -> bool:
-    """Return whether harm is shown, and only its size is not. That is no reason to pause, but none to expand either."""
-    return row.verdict == "open" and looks_worse(row, metric)
-
-
-def _breaking(harm: HarmRow) -> Objection:
-    return Objection(harm.kind, harm.text, breaks=True, metrics=[harm.metric], harm=harm)

@@ -1,7 +1,7 @@
 """Evidence: each deciding metric's source covers the units compared, and no material share of records is missing."""
 
 from collections.abc import Iterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from contracts.flags import Metric
@@ -162,12 +162,19 @@ def _uncovered(row: MetricRow, seen: MetricSeen) -> _Fault | None:
     since, until = coverage.gaps[-1]
     delay = NIGHTLY + timedelta(seconds=row.window if row.is_provisional else 0)
     if coverage.has_tail and until - since > delay:
-        return _Fault("coverage", f"Nothing has come for {_NAMES} of units from {moment(since)} UTC on.")
+        return _Fault("coverage", _describe_tail(since, coverage.stray_id))
     if _uncovered_share(row) > _MOST_UNCOVERED and not row.is_provisional:
         return _Fault(
             "coverage", f"The source of {_NAMES} covers only {share(1 - _uncovered_share(row))} of the units."
         )
     return None
+
+
+def _describe_tail(since: datetime, stray_id: str | None) -> str:
+    whose = f"{_NAMES} of units from {moment(since)} UTC on"
+    if stray_id is None:
+        return f"Nothing has come for {whose}."
+    return f"No row joins for {whose}, though rows have come; one has the ID {stray_id!r}."
 
 
 def _uncovered_share(row: MetricRow) -> float:

@@ -8,6 +8,8 @@ from readout.assessment import Assessment
 from readout.format import amount, plain, share
 from readout.observed import MANY, Pair, Sample
 from readout.proofs.proof import Objection, Proof, share_metric
+from readout.result import Rule
+from readout.statistics import mean_reaches
 from readout.verdicts import TOLERATED, Standard, compare, contrast_needed
 
 UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(TOLERATED, is_relative=False))
@@ -24,8 +26,25 @@ def prove_execution(assessment: Assessment) -> Proof:
     if calls.unanswered.overall.candidate.arm:
         figure += f"; {_unanswered(assessment, calls.unanswered.overall)}"
 
-    objections = [*_failure_objections(assessment), *_route_objections(assessment)]
+    objections = [*_outage_objections(assessment), *_failure_objections(assessment), *_route_objections(assessment)]
     return Proof("execution", f"{figure}.", objections or [*_dilution_objections(assessment)])
+
+
+def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
+    """Yield the faults of the candidate's last day. Comparisons miss them once control has few units or none."""
+    calls, names = assessment.trial.calls, assessment.names
+    if not assessment.is_comparable:
+        return
+
+    def broken(rule: Rule, sample: Sample, what: str) -> Objection:
+        text = f"In its last day of traffic, {share(_value(sample))} of {names.candidate}'s calls {what}."
+        return Objection(rule, text, breaks=True)
+
+    usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
+    if _at_least(assessment, calls.latest_unanswered.candidate) > usual + _MOST_UNANSWERED:
+        yield broken("failures", calls.latest_unanswered.candidate, "failed or were cancelled")
+    if calls.own_route >= _MOSTLY and _at_least(assessment, calls.latest_fallbacks) > _MOSTLY:
+        yield broken("route", calls.latest_fallbacks, "used a fallback")
 
 
 def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
@@ -62,11 +81,11 @@ def _route_objections(assessment: Assessment) -> Iterator[Objection]:
         yield _other_route(names.candidate, 1 - calls.own_route)
     elif control_drift > _MOSTLY:
         yield _other_route(names.control, control_drift)
-    elif calls.own_route_lately < _MOSTLY:
+    elif calls.own_route_lately < _MOSTLY and _at_least(assessment, calls.latest_fallbacks) <= _MOSTLY:
         yield Objection(
             "route",
-            f"In the last day, only {share(calls.own_route_lately)} of {names.candidate}'s calls ran its route. If it "
-            "was replaced, name the new one in the flag file.",
+            f"In the last day, only {share(calls.own_route_lately)} of {names.candidate}'s calls ran its route. Look "
+            "for fallbacks; if the route was replaced, name the new one in the flag file.",
         )
 
 
@@ -97,6 +116,14 @@ def _unanswered(assessment: Assessment, pair: Pair) -> str:
     candidate, control = (amount(_value(sample), "proportion") for sample in reversed(pair))
     against = f", against {control} in {assessment.names.control}" if pair.control.arm else ""
     return f"{candidate} failed or were cancelled{against}"
+
+
+def _at_least(assessment: Assessment, sample: Sample) -> float:
+    """Return the lower confidence limit of a share of recent calls."""
+    if sample.arm is None or sample.arm.count < 2:  # noqa: PLR2004 - no variance
+        return 0.0
+    reach, _ = mean_reaches(sample.arm, sample.arm, assessment.budget.recent(1).errors(sample.arm.count), rare=1)
+    return reach.value - reach.down
 
 
 def _value(sample: Sample | None) -> float:

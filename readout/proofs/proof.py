@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Self
 
 from contracts.flags import Metric
 from contracts.margins import Margin
@@ -18,6 +19,10 @@ class Objection:
     """Whether waiting cannot help."""
     metrics: Sequence[str] = ()
     harm: HarmRow | None = None
+
+    @classmethod
+    def of_harm(cls, harm: HarmRow) -> Self:
+        return cls(harm.kind, harm.text, breaks=True, metrics=[harm.metric], harm=harm)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,10 +15,10 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import Contract, Metric, unit_kind
-from sinks.formats.arrays import Coded, Integers
+from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.population.history import History
 from sinks.population.routes import drift_condition, route_tests
-from sinks.population.traffic import Span
+from sinks.population.traffic import ALWAYS, Span
 from sinks.query.metrics import EventName, Source, sources_of
 from sinks.query.templates import render
 
@@ -38,6 +38,8 @@ class EntryQuery:
     unit: str | None = None
     """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
     attributes: Sequence[str] = ()
+    segments: Sequence[str] = ()
+    """Names in the `segments` of exposures; at most eight."""
     by_unit: Collection[EventName] = ()
     """The events that may name no flag."""
     events_since: int = 0
@@ -109,6 +111,11 @@ class Group:
         values: Coded = self[f"attribute_{self.entries.query.attributes.index(name)}"]
         return values
 
+    def is_in(self, segment: str) -> Booleans:
+        """Return which units were in a segment at entry."""
+        is_member: Booleans = self["segment_bits"] & (1 << self.entries.query.segments.index(segment)) > 0
+        return is_member
+
     def ran(self, variation: str, window: int) -> Percentages:
         """Return how many of each unit's calls in a metric window ran a variation's route."""
         percentages: Percentages = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
@@ -132,18 +139,22 @@ def _sql(history: History, query: EntryQuery, sources: Sequence[Source]) -> str:
     contract, traffic = history.contract, history.traffic
     windows = {metric.window_us for metric in contract.all_metrics if metric.unit == query.unit} | {contract.window_us}
     named_units = {name for name in traffic.unit.values if name}
+    offline = history.during(["offline"])
+    first_entry = min((span.since for spans in query.scopes.values() for span in spans), default=ALWAYS.until)
     return render(
         "population/entries.sql",
         flag_key=contract.flag_key,
         contract=contract,
         sources=sources,
         scopes=query.scopes.values(),
-        offline=history.during(["offline"]),
+        offline=offline,
+        has_outages=any(first_entry < span.since and span.until < ALWAYS.until for span in offline),
         windows=sorted(windows),
         longest_window=max(windows),
         routes=[*route_tests(contract, query.variations, traffic)],
         has_drifted=drift_condition(contract, traffic),
         attributes=query.attributes,
+        segments=query.segments,
         other_units=sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
         has_old_events=traffic.unit.where(lambda name: name is None).any(),
         uses_facts=query.unit is None,

@@ -43,6 +43,20 @@ END
 {% endif %}
 {% endset %}
 
+{# An event after a call during an outage is taken for an outcome of that call. #}
+{% set is_left_out %}
+({{ is_offline }}
+{% if has_outages %}
+OR EXISTS (FROM aftermaths WHERE owner = unit_id AND event_time >= since AND epoch_us(event_time) < until)
+{% endif %}
+)
+{% endset %}
+
+{# A number with one bit for each of the named segments that an exposure is in. #}
+{% set segment_bits %}
+(0 {% for name in segments %} + {{ 2 ** loop.index0 }} * (list_contains(segments, {{ name | literal }}) IS TRUE)::INTEGER{% endfor %})::UTINYINT
+{% endset %}
+
 {# A number with one bit for each variation. #}
 {% macro bit_of(variation) -%}
 CASE {{ variation }} {% for name in variations %} WHEN {{ name | literal }} THEN {{ 2 ** (loop.index0 % 63) }}{% endfor %} ELSE 0 END::BIGINT
@@ -92,6 +106,7 @@ exposures AS (
     SELECT
         unit_id, variation, event_time, copy, partition, attributes, model_route, prompt_version, retrieval_profile,
         fallback_used, failed IS TRUE AS failed, cancelled IS TRUE AS cancelled,
+        {{ segment_bits }} AS segment_bits,
         coalesce(
             len(segments) > 0 AND (
                 false
@@ -114,7 +129,7 @@ exposures AS (
     -- Formats 1 and 2 kept attributes and exclusions in facts alone.
     SELECT
         unit_id, variation, event_time, copy, records.partition, map_entries(closed.attributes), records.model_route,
-        records.prompt_version, records.retrieval_profile, fallback_used, failed IS TRUE, false, {{ fact_is_excluded }}
+        records.prompt_version, records.retrieval_profile, fallback_used, failed IS TRUE, false, 0, {{ fact_is_excluded }}
     FROM {{ records }}
     JOIN {{ closed }} USING (unit_id, variation, window_start)
     WHERE kind = 'exposure' AND records.assignment_unit IS NULL
@@ -123,11 +138,11 @@ exposures AS (
     -- A fact stands in for its deleted events.
     SELECT
         unit_id, variation, window_start, hash(window_start, variation, number), partition, map_entries(attributes),
-        model_route, prompt_version, retrieval_profile, number < fallbacks, number < failures, false, {{ fact_is_excluded }}
+        model_route, prompt_version, retrieval_profile, number < fallbacks, number < failures, false, 0, {{ fact_is_excluded }}
     FROM (SELECT *, unnest(range(exposures)) AS number FROM {{ closed }} WHERE window_start < {{ since }})
 ),
 judged AS (
-    -- A row is one of these outside an outage: whose it is, which scopes contain it, and which routes it ran.
+    -- A row is one of these: whose it is, which scopes contain it, and which routes it ran.
     SELECT
         {% if events.unit %}
         unit_id AS assigned_id,
@@ -139,7 +154,7 @@ judged AS (
         {% else %}
         unit_id AS owner,
         {% endif %}
-        variation, event_time, copy, partition, fallback_used, failed, cancelled,
+        variation, event_time, copy, partition, fallback_used, failed, cancelled, segment_bits,
         CASE WHEN is_excluded THEN 0::UTINYINT ELSE {{ scopes_at("event_time") }} END AS scopes,
         NOT (fallback_used OR failed OR cancelled) AND {{ has_drifted }} AS has_drifted
         {% for route in routes %}
@@ -149,10 +164,20 @@ judged AS (
         , source.value_of(attributes, {{ name | literal }}) AS attribute_{{ loop.index0 }}
         {% endfor %}
     FROM exposures
-    WHERE NOT {{ is_offline }}
 ),
+{% if has_outages %}
+aftermaths AS MATERIALIZED (
+    -- A row is the time from a call during an outage to the next call of its unit.
+    SELECT
+        owner, event_time AS since,
+        coalesce(epoch_us(lead(event_time) OVER (PARTITION BY owner ORDER BY event_time)) - {{ EARLINESS }}, 1::BIGINT << 62) AS until
+    FROM judged
+    SEMI JOIN (FROM judged WHERE {{ is_offline }}) USING (owner)
+    QUALIFY {{ is_offline }}
+),
+{% endif %}
 calls AS MATERIALIZED (
-    -- A row is a call, once however often it was sent. `opens` are the scopes in which it is the first of its unit.
+    -- A row is a call outside an outage, once however often it was sent. `opens` are the scopes in which it is the first of its unit.
     SELECT
         * EXCLUDE (owner, copy, scopes),
         owner AS unit_id,
@@ -162,7 +187,7 @@ calls AS MATERIALIZED (
         {% endif %}
         scopes & ~coalesce(bit_or(scopes) OVER earlier, 0::UTINYINT) AS opens
     FROM judged
-    WHERE owner IS NOT NULL
+    WHERE owner IS NOT NULL AND NOT {{ is_offline }}
     WINDOW earlier AS (
         PARTITION BY owner ORDER BY event_time, variation, copy ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
     )
@@ -178,6 +203,7 @@ histories AS MATERIALIZED (
         bit_or({{ bit_of("variation") }}) AS variations,
         count_if(is_within)::INTEGER AS calls,
         count_if(is_within AND (failed OR cancelled))::INTEGER AS unanswered,
+        count_if(is_within AND fallback_used)::INTEGER AS fallbacks,
         (max(age) // 1000000)::INTEGER AS active_seconds,
         bool_or(is_within AND fallback_used) AS fallback,
         bool_or(is_within AND failed) AS failed,
@@ -202,7 +228,7 @@ histories AS MATERIALIZED (
 ),
 entered AS MATERIALIZED (
     SELECT
-        histories.*, unit_id, event_time AS entered_at, variation, opens AS scopes, partition
+        histories.*, unit_id, event_time AS entered_at, variation, opens AS scopes, partition, segment_bits
         {% if events.unit %}
         , assigned_id, members
         {% endif %}
@@ -212,7 +238,7 @@ entered AS MATERIALIZED (
     FROM openers
     JOIN histories USING (number)
 ),
-{{ metrics.measure(events, "entered", "number", flag_key, since, "variations & " ~ bit_of("named") ~ " > 0", is_offline, lists=true, records=records) }},
+{{ metrics.measure(events, "entered", "number", flag_key, since, "variations & " ~ bit_of("named") ~ " > 0", is_left_out, lists=true, records=records) }},
 entries AS (
     SELECT
         * EXCLUDE (number, variations, has_outcome, has_mismatch),
@@ -228,6 +254,8 @@ entries AS (
         {{ scopes_at("window_start") }} AS scopes,
         exposures::INTEGER AS calls,
         failures::INTEGER AS unanswered,
+        fallbacks::INTEGER AS fallbacks,
+        {{ "coalesce(segment_bits, 0)" if segments else "0" }}::UTINYINT AS segment_bits,
         ((epoch_us(last_exposure_at) - epoch_us(window_start)) // 1000000)::INTEGER AS active_seconds,
         fallbacks > 0 AS fallback,
         failures > 0 AS failed,
@@ -255,11 +283,19 @@ entries AS (
         {% endfor %}
     FROM {{ closed }}
     ANTI JOIN uncached ON hash(unit_id) = unit_hash
+    {% if segments %}
+    LEFT JOIN (
+        -- Facts lack the segments of their first exposure.
+        SELECT hash(unit_id) AS member_hash, bit_or({{ segment_bits }}) AS segment_bits
+        FROM ({{ all_records }} AND kind = 'exposure' AND event_time = window_start AND {{ segment_bits }} > 0)
+        GROUP BY ALL
+    ) ON hash(unit_id) = member_hash
+    {% endif %}
     WHERE clean OR NOT {{ fact_is_excluded }}
     {% endif %}
 )
 {% for source in sources[1:] %}
-, {{ metrics.measure(source, "entries", "unit_id, variation, entered_at", flag_key, since, is_left_out=is_offline, lists=true) }}
+, {{ metrics.measure(source, "entries", "unit_id, variation, entered_at", flag_key, since, is_left_out=is_left_out, lists=true) }}
 {% endfor %}
 SELECT
     entries.* {% if not with_ids %}EXCLUDE (unit_id){% endif %} REPLACE (

@@ -1,6 +1,6 @@
 """The cohorts of an experiment: for each candidate, the units of the current phase, and those of the last days."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
@@ -8,6 +8,7 @@ from typing import Final
 import duckdb
 
 from contracts.durations import DAY
+from contracts.flag_files import State
 from sinks.population.cohort import Both, Cohort
 from sinks.population.entries import Entries, EntryQuery, Group
 from sinks.population.history import History, Phase
@@ -23,6 +24,12 @@ RELEASE: Final = "release"
 RECENT: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
 """The scopes of recent traffic, with their days. Units that return enter these again."""
 
+LATEST: Final = "latest"
+"""The scope of the last day in which a candidate had calls, even if control had none."""
+
+_PUBLIC: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
+"""The states of recent traffic. Employees are not a random sample."""
+
 
 @dataclass(frozen=True)
 class Population:
@@ -33,7 +40,8 @@ class Population:
     phase: Phase
     control: str
     attributes: Sequence[str] = ()
-    """Those to read at entry."""
+    segments: Sequence[str] = ()
+    """Both are those to read at entry."""
     with_ids: bool = False
     only: str | None = None
     """The ID of an assigned unit, to read no others."""
@@ -72,6 +80,7 @@ class Population:
                 variations=[self.control, *self.candidates],
                 unit=unit,
                 attributes=self.attributes,
+                segments=self.segments,
                 by_unit=self.horizon.by_unit,
                 events_since=max(self.horizon.events_since, self.horizon.facts_since),
                 with_ids=self.with_ids,
@@ -98,19 +107,19 @@ class Population:
         history = self.history
         scopes = {
             PHASE: history.during([self.phase], since),
-            RELEASE: history.during(["internal", "canary", "ab", "decision", "cleanup"]),
+            RELEASE: history.during(["internal", *_PUBLIC]),
         }
 
-        # Employees are not a random sample, so their traffic is never recent traffic.
-        until = self._both_ran_until()
+        candidates_until = self._ran_until(self.candidates)
+        both_until = min(self._ran_until([self.control]), candidates_until)
         for name, days in RECENT.items():
-            scopes[name] = history.during(["canary", "ab", "decision", "cleanup"], max(since, until - days * DAY))
+            scopes[name] = history.during(_PUBLIC, max(since, both_until - days * DAY))
+        scopes[LATEST] = history.during(_PUBLIC, max(since, candidates_until - DAY))
         return scopes
 
-    def _both_ran_until(self) -> int:
-        """Return when control and a candidate last had calls, so that harm stays known after a rollback."""
+    def _ran_until(self, variations: Collection[str]) -> int:
+        """Return when any of these last had a call. Recent traffic ends then, so harm stays known after a rollback."""
         traffic = self.history.traffic
         is_own = self.history.span.contains(traffic.first)
-        is_candidate = traffic.variation.where(lambda name: name in self.candidates)
-        extents = [traffic.extent(is_own & rows) for rows in (traffic.of(self.control), is_candidate)]
-        return min(extent.until if extent else 0 for extent in extents)
+        used = traffic.extent(is_own & traffic.variation.where(variations.__contains__))
+        return used.until if used else 0

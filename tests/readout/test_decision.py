@@ -5,8 +5,9 @@ from datetime import timedelta
 
 import pytest
 
+from readout import words
 from readout.checks import graded
-from readout.observed import Calls, Coverage, Losses, Segment, SignalSeen
+from readout.observed import NOTHING, Calls, Coverage, Losses, Segment, SignalSeen
 from readout.proofs.evidence import refused_unequally
 from readout.readout import readout
 from sinks.population.cohort import Both
@@ -202,6 +203,32 @@ def test_harm_to_some_units_holds_a_winner_unless_it_is_probably_within_the_marg
     step = steps_by_rule[rule]
     assert readout(observed).next_step == step
     assert ((rule, "solved") in rules(observed)) == (step != "expand")
+
+
+def test_nothing_is_foreseen_that_more_units_cannot_bring():
+    running = in_state("ab", EQUAL, units=1_000)
+    assert row(readout(running), "refunds").ready_at
+    assert not row(readout(with_metric(running, "refunds", contrast=0.4)), "refunds").ready_at
+    assert not row(readout(in_state("decision", EQUAL, units=1_000)), "refunds").ready_at
+
+
+def test_a_win_in_periods_with_an_undeclared_split_is_open():
+    observed = with_metric(in_state("ab", BETTER), "solved", declared=Both(NOTHING, NOTHING))
+    assert row(readout(observed)).verdict == "open"
+
+
+def test_a_metric_whose_source_is_unusable_has_no_figures():
+    observed = with_metric(in_state("ab", BETTER), "refunds", coverage=Coverage(problem="no row joins"))
+    refunds = row(readout(observed), "refunds")
+    assert (refunds.control_value, refunds.value, refunds.effect, refunds.verdict) == (None, None, None, "open")
+
+
+def test_a_candidate_that_ran_at_other_times_shows_its_own_value_of_control():
+    observed = observation({"candidate": EQUAL, "large": EQUAL})
+    better = observation({"candidate": BETTER}).trials["candidate"].metrics["solved"].overall
+    result = readout(with_metric(observed, "solved", overall=Both(better.candidate, better.control)))
+    first, second = row(result), row(result, variation="large")
+    assert (words.own_control(first, first), words.own_control(second, first)) == ("", "against 60.0%")
 
 
 def test_a_control_that_ran_another_route_proves_nothing():

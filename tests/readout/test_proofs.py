@@ -124,6 +124,15 @@ def test_a_missing_row_is_a_zero_only_while_its_source_delivers(tmp_path, delive
     assert text in said(result)
 
 
+def test_a_feed_whose_ids_change_is_not_called_silent(tmp_path):
+    play = guarded(tmp_path, refunded=REFUNDED)
+    for day, unit, variation, rate in better(play, days=6, count=1_200):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < 0.3:
+            play.send("outcomes", day + MINUTE, unit if day < 4 else f"crm-{unit}", None, event="refund")
+    assert "though rows have come; one has the ID 'crm-u1" in said(play.read())
+
+
 @pytest.mark.parametrize(("missing", "is_left_out"), [({8, 9, 10}, True), ({5, 6}, False)], ids=["days", "a weekend"])
 def test_days_without_rows_inside_long_windows_are_no_zeros(tmp_path, missing, is_left_out):
     play = guarded(tmp_path, refunded=REFUNDED | {"window": "5d"})

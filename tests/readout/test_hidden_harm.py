@@ -1,0 +1,116 @@
+"""Harm that the figures of the test hide: after a full rollout, in segments, and behind an outage."""
+
+import pytest
+
+from readout import words
+from tests.readout.releases import COST, MODELS, SOLVED, Play, metric, row, said, split, status
+
+FAILED = {"failed": True}
+FELL_BACK = {"fallbackUsed": True, "modelRoute": MODELS["control"]}
+
+
+def with_plans(play, since, until, count, *, enterprise, others, names="attributes"):
+    """Publish units of which a fifth is enterprise; `enterprise` and `others` are the candidate's rate and cost."""
+    for day, unit, variation in play.units(since, until, count):
+        plan = "enterprise" if play.rng.random() < 0.2 else "free"
+        rate, cost = (0.6, 1) if variation == "control" else enterprise if plan == "enterprise" else others
+        ran = {"attributes": {"plan": plan}} if "attributes" in names else {}
+        ran |= {"segments": ["paying", plan]} if "segments" in names else {}
+        play.call(day, unit, variation, rate, cost, ran=ran)
+
+
+def harms(result):
+    return [(harm.metric, harm.attribute, harm.value) for harm in result.harms if harm.kind == "segment"]
+
+
+@pytest.mark.parametrize(
+    ("state", "share", "ran", "text"),
+    [
+        ("ab", 0.98, FAILED, "100% of candidate's calls failed"),
+        ("cleanup", 1, FAILED, "100% of candidate's calls failed"),
+        ("decision", 1, FELL_BACK, "100% of candidate's calls used a fallback"),
+    ],
+)
+def test_a_winner_that_stops_answering_after_its_rollout_is_paused(tmp_path, state, share, ran, text):
+    play = Play(tmp_path, allocation=None, states=[("ab", 0), *([(state, 4)] if state != "ab" else [])])
+    play.traffic(0, 4, 1_200, gain=0.2)
+    play.traffic(4, 5, 200, split(share), gain=0.2)
+    assert play.read().proposal != "pause"
+
+    for day, unit, variation in play.units(5, 6.1, 200, split(share)):
+        play.call(day, unit, variation, 0.8, ran=ran if variation == "candidate" else None)
+    result = play.read()
+    assert (result.next_step, status(result, "execution")) == ("pause", "broken")
+    assert text in said(result)
+
+
+def test_failures_of_the_last_day_stay_known_after_a_rollback(tmp_path):
+    play = Play(tmp_path, allocation=None)
+    play.traffic(0, 4, 1_200, gain=0.2)
+    play.traffic(4, 5, 200, split(1), ran=FAILED)
+    play.traffic(5, 7, 400, split(0))
+    assert status(play.read(), "execution") == "broken"
+
+
+def test_an_outage_of_both_variations_is_no_fault_of_the_candidate(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 4, 1_200, gain=0.2)
+    play.traffic(4, 5.1, 300, ran=FAILED)
+    assert "last day of traffic" not in said(play.read())
+
+
+@pytest.mark.parametrize("close", [True, False], ids=["facts", "open events"])
+@pytest.mark.parametrize(
+    ("names", "attribute"), [("segments", "segment"), ("attributes and segments", "plan")], ids=["named", "both"]
+)
+def test_the_segments_that_exposures_name_are_checked_once(tmp_path, names, attribute, close):
+    play = Play(tmp_path)
+    with_plans(play, 0, 5, 2_000, enterprise=(0.2, 1), others=(0.8, 1), names=names)
+    result = play.read(close=close)
+    assert (result.next_step, harms(result)) == ("exclude_segment", [("solved", attribute, "enterprise")])
+    assert [each.value for each in result.segments] == ["free", "enterprise"]
+
+
+def test_the_readout_names_an_excluded_segment(tmp_path):
+    play = Play(tmp_path, exclusions=["enterprise"])
+    with_plans(play, 0, 5, 1_000, enterprise=(0.2, 1), others=(0.8, 1), names="segments")
+    result = play.read()
+    assert (result.next_step, result.segments) == ("expand", [])
+    assert "The result does not hold for the excluded segments: enterprise." in said(result)
+
+
+@pytest.mark.parametrize(
+    ("other_cost", "step", "harmed"), [(1, "exclude_segment", [("cost", "plan", "enterprise")]), (2, "pause", [])]
+)
+def test_a_segment_is_to_blame_for_a_worse_guardrail_if_the_others_are_fine(tmp_path, other_cost, step, harmed):
+    play = Play(tmp_path)
+    with_plans(play, 0, 5, 1_500, enterprise=(0.8, 3), others=(0.8, other_cost))
+    result = play.read()
+    assert (row(result, "cost").verdict, result.next_step, harms(result)) == ("worse", step, harmed)
+    assert "No segment" not in words.segments(result)
+    assert "no harm shows" not in result.proofs[-1].text
+
+
+@pytest.mark.parametrize(("others", "step"), [(0.8, "exclude_segment"), (0.1, "pause")])
+def test_a_segment_that_turns_bad_is_found_in_recent_traffic(tmp_path, others, step):
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"margin": 0.05}, "cost": COST})
+    with_plans(play, 0, 12, 4_000, enterprise=(0.8, 1), others=(0.8, 1))
+    with_plans(play, 12, 15, 1_000, enterprise=(0.1, 1), others=(others, 1))
+    result = play.read()
+    assert result.next_step == step
+    assert ("for plan enterprise in the last 3 days" in said(result)) == (step == "exclude_segment")
+
+
+@pytest.mark.parametrize("names_flag", [True, False], ids=["outcomes", "events without a flag"])
+def test_late_outcomes_of_calls_during_an_outage_are_left_out_with_them(tmp_path, names_flag):
+    metrics = {"solved": SOLVED, "cost": metric("amount", "mean", "sum", "decrease", "3d", event="billed")}
+    play = Play(tmp_path, metrics=metrics, states=[("ab", 0), ("offline", 1), ("ab", 1.5)])
+    for day, unit, variation in play.units(0, 0.3, 300):
+        for delay, amount in (0, 1), (1, 100 if variation == "control" else 1), (2, 2):
+            play.call(day + delay, unit, variation)
+            play.send(
+                "outcomes", day + delay + 0.6, unit, variation if names_flag else None, event="billed", amount=amount
+            )
+    play.traffic(3.9, 4, 10)
+    cost = row(play.read(), "cost")
+    assert (cost.control_value, cost.value) == pytest.approx((3, 3))
