@@ -10,12 +10,16 @@ from contracts.flags import Contract
 from readout.observing.sources import attribute_names
 from sinks.formats.arrays import Integers
 from sinks.population.cohort import Cohort
+from sinks.population.entries import NamedSegments
 
 _MOST_ATTRIBUTES: Final = 8
 """That form segments, if the flag file lists none."""
 
 _MOST_NAMES: Final = 8
 """Of exposures' `segments`."""
+
+_SAMPLE: Final = 500_000
+"""Facts that are enough to compare these; of a larger lake, up to twice as many are sampled."""
 
 _MOST_VALUES: Final = 20
 """Of one attribute."""
@@ -29,7 +33,7 @@ _NAMES: Final = """
     WITH named AS (
         SELECT unnest(segments) AS name, [source.value_of(attributes, each) FOR each IN $attributes] AS known
         FROM source.records
-        WHERE flag_key = $flag_key AND kind = 'exposure' AND segments IS NOT NULL
+        WHERE flag_key = $flag_key AND kind = 'exposure' AND segments IS NOT NULL AND hash(unit_id) % $one_in = 0
     )
     SELECT name FROM named
     WHERE NOT list_contains($left_out, name) AND NOT list_contains(known, name)
@@ -57,22 +61,27 @@ def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract)
     return [name for name, repeats in names.items() if repeats and name not in units][:_MOST_ATTRIBUTES]
 
 
-def choose_names(connection: duckdb.DuckDBPyConnection, contract: Contract, attributes: Sequence[str]) -> list[str]:
+def choose_names(connection: duckdb.DuckDBPyConnection, contract: Contract, attributes: Sequence[str]) -> NamedSegments:
     """Return the most frequent names in `segments`, except those that decide who takes part or repeat an attribute."""
+    [(facts,)] = connection.execute(
+        "SELECT count(*) FROM source.facts WHERE flag_key = ?", [contract.flag_key]
+    ).fetchall()
+    one_in = max(facts // _SAMPLE, 1)
     parameters = {
         "flag_key": contract.flag_key,
         "attributes": [*attributes, ""],  # an empty list would have no type
         "left_out": [*contract.exclusions, contract.eligible_segment or ""],
+        "one_in": one_in,
         "most": _MOST_NAMES,
     }
-    return [name for (name,) in connection.execute(_NAMES, parameters).fetchall()]
+    return NamedSegments([name for (name,) in connection.execute(_NAMES, parameters).fetchall()], one_in)
 
 
 def find_segments(cohort: Cohort) -> list[Members]:
     """Return the segments of a cohort; those of one attribute are in order of size, the largest first."""
     query = cohort.groups.control.entries.query
     by_attribute = (members for attribute in query.attributes for members in _by_value(cohort, attribute))
-    return [*by_attribute, *_by_name(cohort, query.segments)]
+    return [*by_attribute, *_by_name(cohort, query.segments.names)]
 
 
 def _by_value(cohort: Cohort, attribute: str) -> Iterator[Members]:
@@ -88,13 +97,17 @@ def _by_value(cohort: Cohort, attribute: str) -> Iterator[Members]:
 
 def _by_name(cohort: Cohort, names: Sequence[str]) -> list[Members]:
     """Return the named segments, which may overlap, and the units in none. One that has all units is no segment."""
-    units = sum(map(len, cohort.groups))
+    if not names:
+        return []
+    sampled = [group["is_sampled"] for group in cohort.groups]
+    units = sum(map(np.count_nonzero, sampled))
     masks = {name: [group.is_in(name) for group in cohort.groups] for name in names}
     masks = {name: own for name, own in masks.items() if 0 < sum(map(np.count_nonzero, own)) < units}
     if not masks:
         return []
 
-    masks[_NO_VALUE] = [~np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
+    in_any = [np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
+    masks[_NO_VALUE] = [is_sampled & ~is_named for is_sampled, is_named in zip(sampled, in_any, strict=True)]
     segments = [Members(_NAMED, name, [*map(np.flatnonzero, own)]) for name, own in masks.items()]
     return sorted(filter(_size, segments), key=_size, reverse=True)
 

@@ -28,6 +28,16 @@ _BATCH: Final = 500_000
 
 
 @dataclass(frozen=True, slots=True)
+class NamedSegments:
+    """Which of the `segments` of exposures to read."""
+
+    names: Sequence[str] = ()
+    """At most eight."""
+    one_in: int = 1
+    """They are read for a sample of the units. Facts lack them, and a join of ten million takes 12 s and 800 MB."""
+
+
+@dataclass(frozen=True, slots=True)
 class EntryQuery:
     """Which entries to read."""
 
@@ -38,8 +48,7 @@ class EntryQuery:
     unit: str | None = None
     """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
     attributes: Sequence[str] = ()
-    segments: Sequence[str] = ()
-    """Names in the `segments` of exposures; at most eight."""
+    segments: NamedSegments = NamedSegments()
     by_unit: Collection[EventName] = ()
     """The events that may name no flag."""
     events_since: int = 0
@@ -112,8 +121,9 @@ class Group:
         return values
 
     def is_in(self, segment: str) -> Booleans:
-        """Return which units were in a segment at entry."""
-        is_member: Booleans = self["segment_bits"] & (1 << self.entries.query.segments.index(segment)) > 0
+        """Return which units were in a segment at entry; only those with `is_sampled` can be."""
+        bit = 1 << self.entries.query.segments.names.index(segment)
+        is_member: Booleans = (self["segment_bits"] & bit > 0) & self["is_sampled"]
         return is_member
 
     def ran(self, variation: str, window: int) -> Percentages:

@@ -54,8 +54,10 @@ OR EXISTS (FROM aftermaths WHERE owner = unit_id AND event_time >= since AND epo
 
 {# A number with one bit for each of the named segments that an exposure is in. #}
 {% set segment_bits %}
-(0 {% for name in segments %} + {{ 2 ** loop.index0 }} * (list_contains(segments, {{ name | literal }}) IS TRUE)::INTEGER{% endfor %})::UTINYINT
+(0 {% for name in segments.names %} + {{ 2 ** loop.index0 }} * (list_contains(segments, {{ name | literal }}) IS TRUE)::INTEGER{% endfor %})::UTINYINT
 {% endset %}
+
+{% set is_sampled = "hash(unit_id) % " ~ segments.one_in ~ " = 0" %}
 
 {# A number with one bit for each variation. #}
 {% macro bit_of(variation) -%}
@@ -255,7 +257,7 @@ entries AS (
         exposures::INTEGER AS calls,
         failures::INTEGER AS unanswered,
         fallbacks::INTEGER AS fallbacks,
-        {{ "coalesce(segment_bits, 0)" if segments else "0" }}::UTINYINT AS segment_bits,
+        {{ "coalesce(segment_bits, 0)" if segments.names else "0" }}::UTINYINT AS segment_bits,
         ((epoch_us(last_exposure_at) - epoch_us(window_start)) // 1000000)::INTEGER AS active_seconds,
         fallbacks > 0 AS fallback,
         failures > 0 AS failed,
@@ -283,11 +285,11 @@ entries AS (
         {% endfor %}
     FROM {{ closed }}
     ANTI JOIN uncached ON hash(unit_id) = unit_hash
-    {% if segments %}
+    {% if segments.names %}
     LEFT JOIN (
         -- Facts lack the segments of their first exposure.
         SELECT hash(unit_id) AS member_hash, bit_or({{ segment_bits }}) AS segment_bits
-        FROM ({{ all_records }} AND kind = 'exposure' AND event_time = window_start AND {{ segment_bits }} > 0)
+        FROM ({{ all_records }} AND kind = 'exposure' AND event_time = window_start AND {{ is_sampled }})
         GROUP BY ALL
     ) ON hash(unit_id) = member_hash
     {% endif %}
@@ -304,6 +306,9 @@ SELECT
         , {{ column.counted }} AS {{ column.name }}
         {% endfor %}
     )
+    {% if segments.names %}
+    , {{ is_sampled }} AS is_sampled
+    {% endif %}
     {% for source in sources[1:] %}
     {% for column in source.columns %}
     , {{ column.name if column.metric.per_call else column.counted }} AS {{ column.name }}

@@ -10,7 +10,7 @@ import duckdb
 from contracts.durations import DAY
 from contracts.flag_files import State
 from sinks.population.cohort import Both, Cohort
-from sinks.population.entries import Entries, EntryQuery, Group
+from sinks.population.entries import Entries, EntryQuery, Group, NamedSegments
 from sinks.population.history import History, Phase
 from sinks.population.horizon import Horizon
 from sinks.population.traffic import Span
@@ -40,7 +40,7 @@ class Population:
     phase: Phase
     control: str
     attributes: Sequence[str] = ()
-    segments: Sequence[str] = ()
+    segments: NamedSegments = field(default_factory=NamedSegments)
     """Both are those to read at entry."""
     with_ids: bool = False
     only: str | None = None

@@ -3,7 +3,9 @@
 import pytest
 
 from readout import words
-from tests.readout.releases import COST, MODELS, SOLVED, Play, metric, row, said, split, status
+from readout.lake import observe
+from readout.readout import readout
+from tests.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 FAILED = {"failed": True}
 FELL_BACK = {"fallbackUsed": True, "modelRoute": MODELS["control"]}
@@ -69,6 +71,18 @@ def test_the_segments_that_exposures_name_are_checked_once(tmp_path, names, attr
     result = play.read(close=close)
     assert (result.next_step, harms(result)) == ("exclude_segment", [("solved", attribute, "enterprise")])
     assert [each.value for each in result.segments] == ["free", "enterprise"]
+
+
+def test_named_segments_of_a_large_lake_are_compared_in_a_sample(tmp_path, monkeypatch):
+    monkeypatch.setattr("readout.observing.segments._SAMPLE", 1_000)
+    play = Play(tmp_path)
+    with_plans(play, 0, 5, 3_500, enterprise=(0.1, 1), others=(0.8, 1), names="segments")
+    play.work()
+    observed = observe(tmp_path, "route", at(5))
+    segments = observed.trials["candidate"].metrics["solved"].segments
+    assert [segment.value for segment in segments] == ["free", "enterprise"]
+    assert sum(sample.units for segment in segments for sample in segment.pair) == pytest.approx(3_500 / 3, rel=0.1)
+    assert readout(observed).next_step == "exclude_segment"
 
 
 def test_the_readout_names_an_excluded_segment(tmp_path):
