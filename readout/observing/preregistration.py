@@ -33,7 +33,7 @@ def find_planned_end(history: History, releases: Sequence[Release], first_unit: 
     actual = _end_of_test(history.contract, decision_date, first_unit)
     if abs(actual - planned) >= DAY:  # a date begins at another time in each time zone
         return None
-    return min(planned, actual)
+    return min(planned, actual) if planned > first_unit else None
 
 
 def find_chosen_later(history: History, first_unit: int) -> list[str]:

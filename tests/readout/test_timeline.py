@@ -4,6 +4,7 @@ import pytest
 
 from contracts.errors import UnknownExperiment
 from readout import words
+from readout.lake import observe
 from tests.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}
@@ -299,6 +300,14 @@ def test_a_test_that_ends_before_its_decision_date_gets_a_final_analysis_if_that
     for since, until in (1, 3), (3, 6):
         play.traffic(since, until, 600)
         assert row(play.read()).is_final == is_final
+
+
+@pytest.mark.parametrize(("date", "planned_end"), [(-3, None), (3, at(3))])
+def test_a_decision_date_before_the_first_unit_plans_no_end(tmp_path, date, planned_end):
+    play = Play(tmp_path, decisionDate=str(at(date).date()))
+    play.traffic(0, 1, 50)
+    play.work()
+    assert observe(tmp_path, "route", at(1)).planned_end == planned_end
 
 
 def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_dropped(tmp_path):
