@@ -21,7 +21,7 @@ from contracts.flags import Metric
 from contracts.margins import Margin
 from readout.observed import Sample
 from readout.observing.samples import sample_of
-from readout.result import Verdict
+from readout.result import GOOD, Verdict
 from readout.statistics import Budget
 from readout.verdicts import Standard, compare
 from sinks.population.cohort import Both, Values
@@ -93,7 +93,7 @@ def false_passes(kind: Kind, split: float, *, experiments: int, units: int, look
         else:
             values *= 1 + _MARGIN.amount * is_candidate
         verdicts = _verdicts(metric, values, is_candidate, looks, standards)
-        return any(verdict in {"better", "as_good"} for verdict in verdicts)
+        return any(verdict in GOOD for verdict in verdicts)
 
     return sum(has_passed() for _ in range(experiments)) / experiments
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
-from readout.format import listed
+from readout.format import listed, to_second
 from readout.observed import INCIDENTS, MANY, Losses, Observed, SignalSeen
 from readout.observing import records, timeline
 from readout.observing.preregistration import find_chosen_later, find_planned_end
@@ -181,11 +181,11 @@ def _signals(history: History, context: Context, now: int) -> Iterator[SignalSee
         if holds or signal.time >= history.span.since:
             yield SignalSeen(
                 id=signal.id,
-                time=to_datetime(signal.time).replace(microsecond=0),
+                time=to_second(to_datetime(signal.time)),
                 variation=signal.variation,
                 severity=signal.severity,
                 summary=signal.summary,
-                ended=None if signal.is_open(now) else to_datetime(signal.ended or 0).replace(microsecond=0),
+                ended=None if signal.is_open(now) else to_second(to_datetime(signal.ended or 0)),
                 is_severe_issue=signal.kind == "severe_issue",
                 holds=holds,
             )

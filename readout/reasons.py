@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from readout.format import capital, change, plain, shortlist
-from readout.result import FullReadout, MetricRow
+from readout.result import GOOD, FullReadout, MetricRow
 
 
 def reasons(readout: FullReadout) -> list[str]:
@@ -70,7 +70,7 @@ def _of_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> Iterat
         yield from _of_primary(primary, better, has_ended=has_ended)
         if unknown:
             yield capital(risk)
-        elif better and guardrails and all(row.verdict in {"better", "as_good"} for row in [primary, *guardrails]):
+        elif better and guardrails and all(row.verdict in GOOD for row in [primary, *guardrails]):
             yield "Every guardrail metric is within its margin."
 
 

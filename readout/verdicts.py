@@ -72,7 +72,7 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
         improvement = effect.relative.towards(metric.goal)
         bias /= abs(control.value)
     elif margin.is_relative:
-        margin = Margin(margin.amount * abs(control.value), is_relative=False)
+        margin = Margin(margin.in_unit_of(control.value), is_relative=False)
 
     loss = bias - improvement.low
     if loss > 0:

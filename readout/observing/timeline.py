@@ -11,7 +11,7 @@ from contracts.durations import DAY, HOUR
 from contracts.flags import Contract
 from contracts.models import parse_model
 from contracts.times import to_datetime
-from readout.format import listed, moment, rounded, share
+from readout.format import listed, moment, rounded, share, to_second
 from readout.observed import ordered
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline
@@ -74,8 +74,8 @@ def list_experiments(history: History) -> Iterator[ExperimentRow]:
         used = [each.used for each in history.versions if each.used and each.contract.experiment_key == key]
         yield ExperimentRow(
             key=key,
-            from_=to_datetime(min(span.since for span in used)).replace(microsecond=0) if used else None,
-            until=to_datetime(max(span.until for span in used)).replace(microsecond=0) if used else None,
+            from_=to_second(to_datetime(min(span.since for span in used))) if used else None,
+            until=to_second(to_datetime(max(span.until for span in used))) if used else None,
         )
 
 
@@ -112,7 +112,7 @@ def _edits(history: History, now: int) -> Iterator[Milestone]:
         time = last_call if has_traffic else now
         if last_call and (text := _describe_edit(before.contract, after.contract)):
             is_correction = _changes_the_past(before.contract, after.contract, last_call)
-            yield Milestone(to_datetime(time).replace(microsecond=0), "correction" if is_correction else "edit", text)
+            yield Milestone(to_second(to_datetime(time)), "correction" if is_correction else "edit", text)
 
 
 def _describe_edit(before: Contract, after: Contract) -> str:
@@ -149,6 +149,4 @@ def _model_changes(history: History) -> Iterator[Milestone]:
                 first_calls[snapshot] = min(first_calls.get(snapshot, (ALWAYS.until, "")), (used.since, model))
 
         for (_, old), (time, new) in pairwise(sorted(first_calls.values())):
-            yield Milestone(
-                to_datetime(time).replace(microsecond=0), "model", f"New model version in {name}: {new}, was {old}"
-            )
+            yield Milestone(to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}")

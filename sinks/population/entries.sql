@@ -207,7 +207,7 @@ histories AS MATERIALIZED (
         count_if(is_within AND (failed OR cancelled))::INTEGER AS unanswered,
         count_if(is_within AND fallback_used)::INTEGER AS fallbacks,
         (max(age) // 1000000)::INTEGER AS active_seconds,
-        bool_or(is_within AND fallback_used) AS fallback,
+        fallbacks > 0 AS fallback,
         bool_or(is_within AND failed) AS failed,
         bool_or(is_within AND cancelled) AS cancelled,
         bool_or(is_within AND has_drifted) AS route_drift,

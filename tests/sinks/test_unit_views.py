@@ -10,7 +10,7 @@ import pytest
 
 from contracts.aggregates import AGGREGATES
 from contracts.flags import load_contract
-from sinks.committing.contract_store import ContractStore, Release
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
@@ -47,9 +47,7 @@ class Lake:
 
     def use(self, contract):
         """Change the flag file; no event has come under it yet."""
-        store = ContractStore(self.storage)
-        store.keep(contract)
-        store.release(Release("route", contract.version, 0, "here"), len(store.releases()))
+        ContractStore(self.storage).backdate(contract, 0, "here")
 
     def ask(self, sql):
         with connect(self.root) as connection:
