@@ -5,7 +5,7 @@ Each request to the brokers is answered within `TIMEOUT_S`, or raises KafkaUnava
 
 import math
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -200,27 +200,19 @@ def topic_offsets(settings: Settings, timeout_s: float = TIMEOUT_S) -> dict[str,
     return states
 
 
-def offsets_of(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOffsets]:
+def offsets_of(client: AdminClient, names: Collection[str]) -> dict[str, TopicOffsets]:
     """Return the state of those of the topics that exist. Raises KafkaUnavailable if no broker answers."""
-    topics = _describe(client, names)
-    if not topics:
-        return {}
-    first = _retried(lambda: _offsets(client, topics.values(), OffsetSpec.earliest()))
-    end = _retried(lambda: _offsets(client, topics.values(), OffsetSpec.latest()))
-    return {
-        name: TopicOffsets(topic.topic_id, topic.partitions, first[name], end[name]) for name, topic in topics.items()
-    }
+    return _retried(lambda: _read_states(client, names))
 
 
-def offsets_since(settings: Settings, names: Iterable[str], since_us: int) -> dict[tuple[str, int], int]:
+def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
     """Return the offset of the first record since a time (µs), by topic and partition.
 
     Partitions without one are left out, and so are missing topics. Raises KafkaUnavailable if no broker answers.
     """
     client = await_brokers(settings.librdkafka())
-    topics = _describe(client, names)
     spec = OffsetSpec.for_timestamp(max(since_us // 1_000, 0))
-    offsets = _retried(lambda: _offsets(client, topics.values(), spec))
+    offsets = _retried(lambda: _offsets(client, _describe(client, names).values(), spec))
     return {(topic, partition): at for topic, those in offsets.items() for partition, at in those.items() if at >= 0}
 
 
@@ -307,6 +299,17 @@ def _with_leaders(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]
     return topics
 
 
+def _read_states(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOffsets]:
+    topics = _describe(client, names)
+    if not topics:
+        return {}
+    first = _offsets(client, topics.values(), OffsetSpec.earliest())
+    end = _offsets(client, topics.values(), OffsetSpec.latest())
+    return {
+        name: TopicOffsets(topic.topic_id, topic.partitions, first[name], end[name]) for name, topic in topics.items()
+    }
+
+
 def _offsets(client: AdminClient, topics: Iterable[Topic], spec: OffsetSpec) -> dict[str, dict[int, int]]:
     asked = {TopicPartition(topic.name, partition): spec for topic in topics for partition in topic.leaders}
     futures = client.list_offsets(asked, isolation_level=IsolationLevel.READ_COMMITTED, request_timeout=TIMEOUT_S)
@@ -330,7 +333,10 @@ def _answer(future: Future[Any], what: str, forgiven: int | None = None) -> Any:
 
 
 def _retried(ask: Callable[[], _T]) -> _T:
-    """Repeat the request while the cluster elects leaders, for at most `TIMEOUT_S`."""
+    """Repeat the request while the cluster elects leaders, for at most `TIMEOUT_S`.
+
+    `ask` must describe its topics each time: a deleted topic gives the same error as one without a leader yet.
+    """
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         try:

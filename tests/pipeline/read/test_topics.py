@@ -11,7 +11,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TopicsUnfit
 from pipeline.read.topic_checks import ENVELOPE_BYTES
-from pipeline.read.topics import await_brokers, check_topics, create_topics, offsets_of, topic_offsets
+from pipeline.read.topics import await_brokers, check_topics, create_topics, describe_topics, offsets_of, topic_offsets
 from pipeline.settings import Settings
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
 from tests.certificates import KEY_PASSWORD
@@ -181,6 +181,23 @@ def test_a_recreated_topic_has_another_id(apache: ApacheKafka, settings_for: Set
     after = topic_offsets(settings)[topic]
     assert (before.partitions, before.end) == (after.partitions, after.end)
     assert before.topic_id != after.topic_id
+
+
+def test_a_topic_that_is_deleted_while_its_offsets_are_read_is_left_out(
+    apache: ApacheKafka, settings_for: SettingsFor
+) -> None:
+    settings = settings_for(apache.bootstrap)
+    create_topics(settings, [], partitions=1, replication=1)
+    deleted, kept = settings.exposures_topic, settings.outcomes_topic
+
+    class DeletesFirst(AdminClient):
+        def list_offsets(self, *args, **kwargs):
+            if deleted in describe_topics(settings):
+                self.delete_topics([deleted])[deleted].result()
+                until(lambda: deleted not in describe_topics(settings), 10, "the deletion")
+            return super().list_offsets(*args, **kwargs)
+
+    assert list(offsets_of(DeletesFirst(settings.librdkafka()), [deleted, kept])) == [kept]
 
 
 # errors of the cluster
