@@ -83,8 +83,8 @@ class FlagsInUse:
                 releases = self._store.releases()
         self._store.index_releases()
         latest = _latest(releases)
-        self._report(latest)
         self._book = _book_of(self._store, latest)
+        self._report(latest)
         return problems + [f"{error}; {_instead(error.file, latest)}" for error in self._own.wrong]
 
     def _log(self, problems: Sequence[str]) -> None:
@@ -129,7 +129,7 @@ class FlagsInUse:
                     format_time(release.changed_at),
                 )
             elif own is not None and before:
-                log.info("flag %s: using version %s from the next checkpoint on", flag, own)
+                log.info("flag %s: using version %s", flag, own)
 
 
 def known_flags(directory: Path, storage: Storage) -> FlagFiles:

@@ -106,7 +106,7 @@ class OwnedPartitions:
     lake_id: str
     options: PartitionOptions
     decoder: Decoder
-    """Reads the records of each partition from its next checkpoint on."""
+    """Reads the records of all partitions; `use` replaces it."""
     send: Callable[[OutgoingRecord], None]
     clock: Clock
     new_id: Callable[[], str]
@@ -120,6 +120,12 @@ class OwnedPartitions:
     _generation: int | None = None
     _tombstones: Tombstones | None = None
     _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def use(self, decoder: Decoder) -> None:
+        """Read all further records with other flag files. Each event names the version that validated it."""
+        self.decoder = decoder
+        for owned in self.owned.values():
+            owned.partition.decoder = decoder
 
     async def take_over(self, assigned: set[TP]) -> Mapping[TP, int]:
         """Own exactly the assigned partitions; return the next offset of each.

@@ -67,7 +67,7 @@ class Partition:
         """Continue where `manifest` ends."""
         self.number = manifest.partition
         self.decoder = decoder
-        """Reads the next records; replace it only right after `freeze`, so that each checkpoint has one."""
+        """Reads the next records."""
         self.next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()}
         self.suppression = suppression or Suppression()
         self.suppression.follow(manifest)

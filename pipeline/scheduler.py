@@ -177,7 +177,6 @@ class Scheduler:
         began = self.clock.mono()
         unsaved = owned.partition.freeze(began)
         owned.unsaved = unsaved
-        owned.partition.decoder = self.partitions.decoder
 
         previous = owned.base
         owned.base = await self._write_checkpoint(owned, unsaved, closes)

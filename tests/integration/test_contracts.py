@@ -12,17 +12,15 @@ from tests.integration.deployment import Deployment, RunningWorker, exposure
 from tests.pipeline import lab
 
 
-def test_a_changed_flag_file_is_used_from_the_next_checkpoint_on(deployment: Deployment) -> None:
-    deployment = deployment.with_settings(close_interval="1h")  # checkpoints only for new records and new contracts
+def test_a_changed_flag_file_is_used_without_a_restart(deployment: Deployment) -> None:
+    deployment = deployment.with_settings(close_interval="1h")  # checkpoints only for new records
     file = deployment.settings.flags / "route.yaml"
     changed = lab.FLAG.replace("window: 24h", "window: 12h").replace("modelRoute: b", "modelRoute: c")
     with deployment.worker() as worker:
         _publish_and_wait(deployment, worker, "before")
 
-        seqs = {number: manifest.seq for number, manifest in deployment.manifests().items()}
         file.write_text(changed)
         worker.wait_for("flag route: using version ")
-        worker.until(lambda: all(deployment.manifests()[n].seq > seq for n, seq in seqs.items()), "checkpoints")
         _publish_and_wait(deployment, worker, "after", hour=1)
 
         file.write_text(changed.replace("window: 12h", "window: soon"))

@@ -5,14 +5,16 @@ from typing import Any
 
 import pytest
 
+from contracts.flags import ContractBook
 from pipeline.clock import Clock
+from pipeline.decode.decoder import Decoder
 from pipeline.intake import Intake
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions, TopicFetches
 from pipeline.read.fetch import Fetch
 from pipeline.settings import Settings
 from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import BufferLimits
-from tests.pipeline.lab import NOON, TOPICS, Lab, outcome
+from tests.pipeline.lab import FLAG, NOON, TOPICS, Lab, contract, outcome
 from tests.pipeline.read.batches import batch_of, values
 from tests.pipeline.telemetry.looks import worker
 
@@ -41,6 +43,16 @@ async def test_a_fetch_says_how_far_its_topic_is_read() -> None:
     assert (owned.partition.next_offsets["outcomes"], owned.partition.unsaved.rows) == (2, 1)
     assert (known.end, known.record_time) == (9, NOON)
     assert known.fetched_at > 0
+
+
+@pytest.mark.asyncio
+async def test_records_of_a_new_flag_are_accepted_before_the_next_checkpoint() -> None:
+    intake, owned = intake_of(Lab())
+    await intake.take("outcomes", 0, fetch("outcomes", outcome("u1", 0)))
+    book = ContractBook([contract(FLAG.replace("key: route", "key: new"))])
+    intake.partitions.use(Decoder(book, 1 << 20, 10**15))
+    await intake.take("outcomes", 0, fetch("outcomes", outcome("u2", 0, flagKey="new"), start=1))
+    assert (owned.partition.unsaved.rows, owned.partition.unsaved.refused) == (2, [])
 
 
 @pytest.mark.asyncio

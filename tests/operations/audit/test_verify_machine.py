@@ -12,7 +12,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from contracts.errors import Fenced
+from contracts.flags import ContractBook
 from operations.audit.audit import audit
+from pipeline.decode.decoder import Decoder
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from tests.operations.audit.auditing import audited, topics_of
 from tests.pipeline.lab import FLAG, HOUR, TOPICS, Lab, Writer, contract, exposure, outcome
@@ -56,7 +59,7 @@ class Story:
 
     def run(self) -> Lab:
         for _ in range(self.rng.randint(5, 40)):
-            step = self.rng.choice(["publish"] * 5 + ["read"] * 2 + ["checkpoint"] * 2 + ["restart"])
+            step = self.rng.choice(["publish"] * 5 + ["read"] * 2 + ["checkpoint"] * 2 + ["restart", "edit"])
             getattr(self, step)()
         if self.rng.random() < 0.5:
             self.lab.read_all(self.writer)
@@ -89,6 +92,11 @@ class Story:
             self.writer = self.lab.writer()
         finally:
             self.lab.storage.on_call = lambda _operation, _name: None
+
+    def edit(self) -> None:
+        self.lab.contracts = (self.rng.choice(CONTRACTS),)
+        ContractStore(self.lab.storage).keep(self.lab.contracts[0])
+        self.writer.partition.decoder = Decoder(ContractBook(self.lab.contracts), 1 << 20, 10**15)
 
     def restart(self) -> None:
         self.lab.contracts = (self.rng.choice(CONTRACTS),)
