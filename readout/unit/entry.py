@@ -15,6 +15,7 @@ from sinks.population.cohort import values_of
 from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import Population
+from sinks.population.traffic import Span
 
 
 @dataclass(frozen=True)
@@ -66,9 +67,21 @@ class UnitEntry:
         value = values_of(group, metric, np.ones(len(group), bool)).means[rows[0]]
         return (None if np.isnan(value) else float(value)), has_ended
 
+    def is_left_out(self, time: datetime) -> bool:
+        """Return whether a record of the unit is from an outage, or follows a call during one."""
+        microseconds = to_microseconds(time)
+        return any(since <= microseconds < until for since, until in self._left_out)
+
     def reason_against(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
         return f"it was exposed {self.population.why_not_at(to_microseconds(exposed_at))}"
+
+    @cached_property
+    def _left_out(self) -> list[Span]:
+        outages = self.population.history.during(["offline"])
+        if "aftermaths" not in self._group.entries.columns:
+            return outages
+        return [*outages, *(Span(*limits) for limits in self._group["aftermaths"][0].as_py())]
 
     @cached_property
     def _group(self) -> Group:

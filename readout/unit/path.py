@@ -16,7 +16,7 @@ from contracts.times import format_time, to_datetime
 from readout.observed import ordered
 from readout.unit.entry import UnitEntry
 from readout.unit.result import MetricOfUnit, PathOfUnit, RecordOfUnit, UnderFlag, Window
-from readout.unit.words import CAVEATS, NO_FLAG, caveats, why_not
+from readout.unit.words import CAVEATS, NO_FLAG, OUTAGE, caveats, why_not
 from sinks.committing.lineage import newest_manifests
 from sinks.population.history import History, flag_keys
 from sinks.query.duplicates import UNIT_EVENT_KEY
@@ -94,20 +94,23 @@ def _under_flag(unit: str, flag_key: str, rows: Sequence[Row], connection: duckd
     events_since = to_datetime(entry.population.horizon.events_since)
     answered = entry.has("answered") or any((each.fate, each.kind) == ("by_unit", "outcome") for each in records)
     is_open = entry.entered_at + _span(history.contract.window_us) > entry.known_until
-    marks = [mark for mark in CAVEATS if entry.has(mark)]
+    incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
+    kept = [row for row in rows if not entry.is_left_out(row["time"])]
+    if len(kept) < len(rows):
+        incidents.append(OUTAGE)
     metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric)]
     return UnderFlag(
         flag_key=flag_key,
         counts_as=entry.variation,
         why=caveats(
-            marks,
+            incidents,
             entry.variation,
             answered=answered,
             is_open=is_open,
             events_since=events_since if entry.entered_at < events_since else None,
         ),
         windows=found,
-        metrics=[_metric_of_unit(metric, entry, rows) for metric in metrics],
+        metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics],
         records=records,
     )
 

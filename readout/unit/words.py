@@ -47,6 +47,8 @@ CAVEATS: Final[Mapping[str, str]] = {
 }
 """By column of an entry."""
 
+OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during it"
+
 
 def headline(under: UnderFlag) -> str:
     """Return the answer for a unit under a flag."""
@@ -80,10 +82,10 @@ def yes_or_no(value: float) -> str:
 
 
 def caveats(
-    marks: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
+    incidents: Sequence[str], variation: str, *, answered: bool, is_open: bool, events_since: datetime | None
 ) -> str:
     """Say what is special about a unit that counts; often nothing. `events_since` is given if its events are gone."""
-    sentences = [f"{capital(listed(CAVEATS[mark] for mark in marks))}. It counts all the same."] if marks else []
+    sentences = [f"{capital(listed(incidents))}. It counts all the same."] if incidents else []
     if events_since:
         deleted = day(events_since)
         sentences.append(f"Its records are not here: those from before {deleted} were deleted because of their age.")

@@ -309,6 +309,9 @@ SELECT
     {% if segments.names %}
     , {{ is_sampled }} AS is_sampled
     {% endif %}
+    {% if only and has_outages %}
+    , ARRAY(SELECT [epoch_us(since), until] FROM aftermaths) AS aftermaths
+    {% endif %}
     {% for source in sources[1:] %}
     {% for column in source.columns %}
     , {{ column.name if column.metric.per_call else column.counted }} AS {{ column.name }}

@@ -23,6 +23,7 @@ from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 from tests.readout.lakes import joined
+from tests.readout.releases import SOLVED, Play, metric
 from tests.readout.unit.lakes import HOSTILE, written
 
 TWICE: Final = """\
@@ -214,3 +215,21 @@ def test_a_lake_without_records_says_so(tmp_path: Path) -> None:
 
 def test_every_reason_has_words() -> None:
     assert REASONS.keys() == {*OF_DEAD_LETTERS, *UNJOINED_REASONS, "rerouted"}
+
+
+@pytest.mark.parametrize(("aggregate", "value", "cited"), [("sum", 3, [0, 3]), ("max", 2, [3]), ("first", 1, [0])])
+def test_a_metric_cites_no_record_that_an_outage_leaves_out(tmp_path, aggregate, value, cited):
+    metrics = {"solved": SOLVED, "cost": metric("amount", "mean", aggregate, "decrease", "3d", event="billed")}
+    play = Play(tmp_path, metrics=metrics, states=[("ab", 0), ("offline", 1), ("ab", 1.5)])
+    for day in (0, 1.1, 2):
+        play.expose(day, "u", "control")
+    for day, amount in (0.1, 1), (1.2, 100), (1.7, 200), (2.1, 2):
+        play.send("outcomes", day, "u", "control", event="billed", amount=amount)
+    play.call(0, "unaffected", "control")
+    play.traffic(3.9, 4, 10)
+    play.work()
+
+    [under] = path_of(tmp_path, "u").flags
+    assert (under.metrics[1].value, under.metrics[1].records) == (value, [f"outcomes/0/{offset}" for offset in cited])
+    assert under.why.startswith("Its records from an outage are left out")
+    assert path_of(tmp_path, "unaffected").flags[0].why == ""
