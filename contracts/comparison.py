@@ -124,9 +124,9 @@ def _near(
 ) -> "tuple[npt.NDArray[np.bool_], npt.NDArray[np.bool_]]":
     """Return which values must be sorted to find the quantiles, and which are below these. Saves 80% of the time."""
     if len(values) > 10 * _PILOT:
-        every = len(values) // _PILOT
+        pilot = np.random.default_rng(0).integers(len(values), size=_PILOT)  # evenly spaced rows may meet a rhythm
         limits = np.array([quantiles.min() - _SLACK, quantiles.max() + _SLACK]).clip(0, 1)
-        low, high = weighted_quantile(values[::every], weights[::every], limits)
+        low, high = weighted_quantile(values[pilot], weights[pilot], limits)
         is_below, is_above = values < low, values > high
 
         total = weights.sum()

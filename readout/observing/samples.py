@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import repeat
 from typing import Final
 
 import numpy as np
@@ -33,8 +34,7 @@ class Sampler:
     quantile: float | None = None
 
     def pair(self, rows: Sequence[Rows] = (EVERY_UNIT, EVERY_UNIT)) -> Pair:
-        sides = zip(self.values, self.cohort.weights, rows, strict=True)
-        return Both(*(sample_of(values, weights, self.quantile, own) for values, weights, own in sides))
+        return self.cohort.map(sample_of, self.values, self.cohort.weights, repeat(self.quantile), rows)
 
     def without(self, spans: Sequence[Span]) -> "Sampler":
         """Leave out the units that entered in these spans."""

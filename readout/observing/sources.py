@@ -50,17 +50,17 @@ class _Delivered(NamedTuple):
 
 def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, measured: Measurement) -> Coverage:
     """Return for which units a metric's source has delivered, and if it has not, why."""
-    due = [group.entered_at[own.is_due] for group, own in zip(cohort.groups, measured.values, strict=True)]
-    last_due = max((int(times[-1]) for times in due if len(times)), default=0)
+    first_due, last_due = _due_entries(cohort, measured)
+    due_units = sum(np.count_nonzero(own.is_due) for own in measured.values)
     has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
-    is_silent = sum(map(len, due)) >= MANY and not any((own.is_read & own.is_due).any() for own in measured.values)
+    is_silent = due_units >= MANY and not any((own.is_read & own.is_due).any() for own in measured.values)
 
     problem, stray_id, lacks_field = None, None, False
     for part in metric.parts:
         problem = problem or population.horizon.unread.get(part.name) or _unit_problem(population, cohort, part)
         if problem or part.reads == "guardrail" or not (has_tail or is_silent):
             continue
-        since = measured.uncovered[-1].since if has_tail else min(int(times[0]) for times in due if len(times))
+        since = measured.uncovered[-1].since if has_tail else first_due
         until = max(last_due, measured.uncovered[-1].until if has_tail else 0) + part.window_us
         delivered = _read_delivered(population, part, since, until)
 
@@ -103,6 +103,15 @@ def attribute_names(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dic
         {"flag_key": flag_key},
     ).fetchall()
     return dict(rows)
+
+
+def _due_entries(cohort: Cohort, measured: Measurement) -> tuple[int, int]:
+    """Return when the first and the last unit entered whose value is due; 0 without any."""
+    times: list[int] = []
+    for group, own in zip(cohort.groups, measured.values, strict=True):
+        if own.is_due.any():
+            times += group.entered_at[[own.is_due.argmax(), -1 - own.is_due[::-1].argmax()]].tolist()
+    return min(times, default=0), max(times, default=0)
 
 
 def _read_delivered(population: Population, metric: Metric, since: int, until: int) -> _Delivered:

@@ -1,12 +1,14 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import Final
 
 import numpy as np
 from pydantic import BaseModel
 
+from contracts.comparison import Arm
 from contracts.durations import DAY, HOUR
 from contracts.flags import Contract
 from contracts.models import parse_model
@@ -15,6 +17,8 @@ from readout.format import listed, moment, rounded, share, to_second
 from readout.observed import ordered
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline
+from sinks.population.cohort import Values
+from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import RELEASE, Population
 from sinks.population.traffic import ALWAYS, Span
@@ -88,10 +92,9 @@ def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
         for metric in ordered(history.contract):
             cohort = cohorts[metric.unit]
             measured = cohort.measure(metric, so_far=population.is_provisional)
-            for name, group, own in zip(cohort.names, cohort.groups, measured.values, strict=True):
-                weights = np.ones(len(group))
-                for span, of_day in zip(spans, values, strict=True):
-                    arm = sample_of(own, weights, metric.quantile, group.rows_in(span)).arm
+            arms = cohort.map(partial(_arms_by_day, spans, metric.quantile), cohort.groups, measured.values)
+            for name, own in zip(cohort.names, arms, strict=True):
+                for arm, of_day in zip(own, values, strict=True):
                     if arm and arm.count >= _FEWEST_UNITS:
                         of_day.setdefault(metric.name, {})[name] = rounded(arm.value)
 
@@ -101,6 +104,11 @@ def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
         is_of_day = span.contains(traffic.first)
         calls = {name: int(traffic.calls[own & is_of_day].sum()) for name, own in rows.items() if own.any()}
         yield DayRow(to_datetime(span.since), calls, of_day)
+
+
+def _arms_by_day(spans: Sequence[Span], quantile: float | None, group: Group, values: Values) -> list[Arm | None]:
+    weights = np.ones(len(group))
+    return [sample_of(values, weights, quantile, group.rows_in(span)).arm for span in spans]
 
 
 def _edits(history: History, now: int) -> Iterator[Milestone]:

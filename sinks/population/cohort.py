@@ -1,6 +1,6 @@
 """A candidate beside control: their units, the weight of each, and whose metrics count."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Generic, NamedTuple, TypeVar
@@ -19,6 +19,7 @@ from sinks.population.history import History
 from sinks.population.horizon import Horizon
 from sinks.population.periods import Minutes, Period, find_periods
 from sinks.population.silences import find_silences, find_stops
+from sinks.population.threads import map_in_threads
 from sinks.population.traffic import ALWAYS, Span
 
 Floats = npt.NDArray[np.float64]
@@ -110,6 +111,10 @@ class Cohort:
 
         return Both(*([*stops_of(name)] for name in self.names))
 
+    def map(self, function: Callable[..., _T], *arguments: Iterable[object]) -> Both[_T]:
+        """Call a function with the arguments of control, and at the same time with those of the candidate."""
+        return Both(*map_in_threads(function, *arguments, rows=min(len(group) for group in self.groups)))
+
     def measure(self, metric: Metric | Ratio, *, so_far: bool = False) -> Measurement:
         """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
 
@@ -125,17 +130,17 @@ class Cohort:
         if not so_far:
             left_out += self._interrupted(metric)
 
-        sides = []
-        pending_units = 0
-        for group, weights in zip(self.groups, self.weights, strict=True):
+        def measure_group(group: Group, weights: Floats) -> tuple[Values, int]:
             counts = np.ones(len(group), bool)
             for span in left_out:
                 counts[group.rows_in(span)] = False
             has_ended = group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration
-            pending_units += int(np.count_nonzero(weights[counts & ~has_ended]))
-            sides.append(values_of(group, metric, counts & has_ended))
+            pending_units = int(np.count_nonzero(weights[counts & ~has_ended]))
+            return values_of(group, metric, counts & has_ended), pending_units
 
-        values = Both(*sides)
+        measured = self.map(measure_group, self.groups, self.weights)
+        values = Both(*(own for own, _ in measured))
+        pending_units = sum(pending for _, pending in measured)
         uncovered = self._find_uncovered(metric, values)
         uncovered_units = 0
         for group, own, weights in zip(self.groups, values, self.weights, strict=True):

@@ -7,6 +7,7 @@ A unit enters at its first exposure, whichever metric window of the join that be
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import accumulate, pairwise
 from typing import Any, Final, Self
 
 import duckdb
@@ -18,6 +19,7 @@ from contracts.flags import Contract, Metric, unit_kind
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.population.history import History
 from sinks.population.routes import drift_condition, route_tests
+from sinks.population.threads import map_in_threads
 from sinks.population.traffic import ALWAYS, Span
 from sinks.query.metrics import EventName, Source, sources_of
 from sinks.query.templates import render
@@ -65,6 +67,8 @@ class Entries:
     query: EntryQuery
     columns: Mapping[str, Any]
     """Texts are `Coded`, lists and IDs are Arrow arrays, and all others NumPy arrays, with NaN for no value."""
+    variations: Mapping[str, slice]
+    """The rows of each."""
     metric_columns: Mapping[str, str]
 
     @classmethod
@@ -75,22 +79,25 @@ class Entries:
         connection.execute("SET disabled_optimizers = 'build_side_probe_side,common_subplan'")
         try:
             batches = connection.sql(_sql(history, query, sources)).to_arrow_reader(_BATCH)
-            columns = _in_order(_collect(batches))
+            unordered = _collect(batches)
         finally:
             connection.execute("RESET disabled_optimizers")
+
+        order, variations = _find_order(_as_array(unordered.pop("variation")), unordered["entered_at"].to_numpy())
         names = {column.metric.name: column.name for source in sources for column in source.columns}
-        return cls(query, columns, names)
+        return cls(query, _in_order(unordered, order), variations, names)
 
     def group(self, variation: str, scope: str) -> "Group":
         """Return the units that entered a scope in a variation."""
         bit = 1 << [*self.query.scopes].index(scope)
-        is_member = self.columns["variation"].where(lambda name: name == variation)
-        is_member &= (self.columns["scopes"] & bit) > 0
+        own = self.variations.get(variation, slice(0, 0))
+        is_member = (self.columns["scopes"][own] & bit) > 0
 
-        rows = np.flatnonzero(is_member)
-        if len(rows) and rows[-1] - rows[0] == len(rows) - 1:  # a slice copies nothing
-            return Group(self, slice(int(rows[0]), int(rows[-1]) + 1))
-        return Group(self, rows.astype(np.int32))
+        count = int(np.count_nonzero(is_member))
+        first = int(is_member.argmax()) if count else 0
+        if is_member[first : first + count].all():  # a slice copies nothing
+            return Group(self, slice(own.start + first, own.start + first + count))
+        return Group(self, (own.start + np.flatnonzero(is_member)).astype(np.int32))
 
 
 @dataclass(frozen=True)
@@ -200,17 +207,29 @@ def _collect(batches: pa.RecordBatchReader) -> dict[str, pa.ChunkedArray]:
     return {name: pa.chunked_array(parts) for name, parts in chunks.items()}
 
 
-def _in_order(unordered: dict[str, pa.ChunkedArray]) -> dict[str, Any]:
-    """Sort the columns by variation and time. Empties `unordered` on the way, so that only one column exists twice."""
-    variation = _as_array(unordered["variation"])
-    order = np.argsort(unordered["entered_at"].to_numpy(), kind="stable")
-    order = order[np.argsort(variation.codes[order], kind="stable")]
+def _find_order(variation: Coded, entered_at: Integers) -> tuple[Integers, dict[str, slice]]:
+    """Return the rows in order of variation and time, and where each variation is in that order."""
 
-    columns = {}
-    for name in [*unordered]:
-        columns[name] = _take(_as_array(unordered.pop(name)), order)
+    def rows_by_time(code: int) -> Integers:
+        rows = np.flatnonzero(variation.codes == code)
+        return rows[np.argsort(entered_at[rows], kind="stable")]
+
+    parts = map_in_threads(rows_by_time, range(len(variation.values)), rows=len(entered_at))
+    limits = pairwise(accumulate(map(len, parts), initial=0))
+    places = {name: slice(*own) for name, own in zip(variation.values, limits, strict=True)}
+    return np.concatenate([np.zeros(0, np.int64), *parts]), places
+
+
+def _in_order(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[str, Any]:
+    """Sort the columns. Empties `unordered` on the way, so that few columns exist twice."""
+
+    def sort(name: str) -> Any:  # noqa: ANN401 - the type depends on the column
+        column = _take(_as_array(unordered.pop(name)), order)
         pa.default_memory_pool().release_unused()
-    return columns
+        return column
+
+    names = [*unordered]
+    return dict(zip(names, map_in_threads(sort, names, rows=len(order)), strict=True))
 
 
 def _as_array(column: pa.ChunkedArray) -> Any:  # noqa: ANN401 - the type depends on the column

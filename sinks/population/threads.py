@@ -1,0 +1,18 @@
+"""Computes with large arrays in two threads, which NumPy lets run at the same time."""
+
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+_T = TypeVar("_T")
+
+_THREADS: Final = 2  # each holds its own intermediate arrays
+_LARGE: Final = 200_000  # rows; with fewer, threads mostly wait for the GIL
+
+
+def map_in_threads(function: Callable[..., _T], *arguments: Iterable[object], rows: int) -> list[_T]:
+    """Return what `map` yields. `rows` is the size of the arrays; small ones get no threads."""
+    if rows < _LARGE:
+        return [*map(function, *arguments)]
+    with ThreadPoolExecutor(_THREADS) as pool:
+        return [*pool.map(function, *arguments)]
