@@ -1,5 +1,6 @@
 """Numbers, times and names as people read them, the same on the terminal and on the page."""
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
@@ -8,6 +9,7 @@ from urllib.parse import quote
 from readout.result import EffectRow
 
 _SMALL: Final = 1e-2
+_NEGLIGIBLE: Final = 1e-3  # percent
 _THOUSAND: Final = 1_000
 _MOST: Final = 3  # names in a sentence
 _FAR: Final = timedelta(days=180)
@@ -66,10 +68,19 @@ def _as_read(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], 
     """Return an effect and the ends of its interval as people read them, how to write these, and the unit."""
     absolute = row.effect, row.low, row.high
     if row.kind == "proportion":
-        return absolute, lambda value: _signed(value * 100, 1), " points"
+        return absolute, _in_percent(absolute, digits=1), " points"
     if row.relative is not None:
-        return (row.relative, row.relative_low, row.relative_high), lambda value: _signed(value * 100, 0), "%"
+        relative = row.relative, row.relative_low, row.relative_high
+        return relative, _in_percent(relative, digits=0), "%"
     return absolute, lambda value: _sign(value) + amount(abs(value), row.kind), ""
+
+
+def _in_percent(figures: Sequence[float | None], digits: int) -> Callable[[float], str]:
+    """Return how to write these shares. Those of a large test get more digits, so that no shown change reads as 0."""
+    largest = 100 * max(abs(figure or 0) for figure in figures)
+    if largest > _NEGLIGIBLE:
+        digits = max(digits, math.ceil(math.log10(2 / largest)))
+    return lambda value: _signed(value * 100, digits)
 
 
 def day(time: datetime | date | None) -> str:

@@ -1,9 +1,11 @@
 """What people read first: what to do, why, how bad it could still be, and when it will be known."""
 
 import pytest
+from msgspec import structs
 from rich.console import Console
 
 from readout import words
+from readout.format import change, interval
 from readout.terminal import rendered
 from readout.web.page import page
 from readout.words import margins, unknowns
@@ -149,3 +151,10 @@ def test_a_variation_without_units_has_a_readout_even_if_control_has_none():
     allocation = "  allocation: {control: 0.4, candidate: 0.3, other: 0.3}\n"
     found = a_readout({"candidate": {}, "other": {}}, units=50, more=allocation, absent=["control", "other"])
     assert found.proposals == {"candidate": "continue", "other": "continue"}
+
+
+def test_a_tiny_change_that_is_shown_does_not_read_as_zero():
+    solved, unchanged, *_ = a_readout({"candidate": {"solved": 0.6003}}, units=1_000_000_000).metrics
+    assert (solved.verdict, change(solved), interval(solved)) == ("better", "+0.03 points", "+0.02 to +0.04")
+    assert change(unchanged) == "0.000 points"
+    assert change(structs.replace(solved, kind="mean")) == "+0.05%"
