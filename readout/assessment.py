@@ -163,8 +163,13 @@ class Assessment:
         return self._segment_rows(lambda seen: seen.segments, self.budget.segments)
 
     @cached_property
+    def segments_in_one_look(self) -> list[SegmentRow]:
+        """The same with the narrower intervals of a fixed-horizon test."""
+        return self._segment_rows(lambda seen: seen.segments, self.budget.segments_in_one_look)
+
+    @cached_property
     def recent_segments(self) -> list[SegmentRow]:
-        """The same for recent traffic."""
+        """Metrics by segment in recent traffic."""
         return self._segment_rows(lambda seen: seen.recent_segments, self.budget.recent)
 
     def trends(self) -> Iterator[Trend]:

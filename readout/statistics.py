@@ -83,6 +83,10 @@ class Budget:
     def segments(self, comparisons: int) -> Level:
         return self._shared(0.01, comparisons)
 
+    def segments_in_one_look(self, comparisons: int) -> Level:
+        """Give segments their error rate in each look. This can only hold a release, which a later look may undo."""
+        return Level(self.segments(comparisons).alpha)
+
     def calls(self, comparisons: int = 1) -> Level:
         """Of failed calls, and of the thresholds of rollback rules."""
         return self._shared(0.01, comparisons)

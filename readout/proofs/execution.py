@@ -43,7 +43,7 @@ def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
     usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
     if _at_least(assessment, calls.latest_unanswered.candidate) > usual + _MOST_UNANSWERED:
         yield broken("failures", calls.latest_unanswered.candidate, "failed or were cancelled")
-    if calls.own_route >= _MOSTLY and _at_least(assessment, calls.latest_fallbacks) > _MOSTLY:
+    if calls.own_route >= _MOSTLY and _falls_back_lately(assessment):
         yield broken("route", calls.latest_fallbacks, "used a fallback")
 
 
@@ -81,7 +81,7 @@ def _route_objections(assessment: Assessment) -> Iterator[Objection]:
         yield _other_route(names.candidate, 1 - calls.own_route)
     elif control_drift > _MOSTLY:
         yield _other_route(names.control, control_drift)
-    elif calls.own_route_lately < _MOSTLY and _at_least(assessment, calls.latest_fallbacks) <= _MOSTLY:
+    elif calls.own_route_lately < _MOSTLY and not _falls_back_lately(assessment):
         yield Objection(
             "route",
             f"In the last day, only {share(calls.own_route_lately)} of {names.candidate}'s calls ran its route. Look "
@@ -116,6 +116,11 @@ def _unanswered(assessment: Assessment, pair: Pair) -> str:
     candidate, control = (amount(_value(sample), "proportion") for sample in reversed(pair))
     against = f", against {control} in {assessment.names.control}" if pair.control.arm else ""
     return f"{candidate} failed or were cancelled{against}"
+
+
+def _falls_back_lately(assessment: Assessment) -> bool:
+    """Return whether most calls of the candidate's last day are shown to have used a fallback."""
+    return _at_least(assessment, assessment.trial.calls.latest_fallbacks) > _MOSTLY
 
 
 def _at_least(assessment: Assessment, sample: Sample) -> float:

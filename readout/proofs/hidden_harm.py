@@ -30,6 +30,10 @@ def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
         is_worse_lately = is_worse or any(metric.name in objection.metrics for objection in recent)
         in_test = _harmed(assessment.segments, metric, is_worse_overall=is_worse)
         lately = _harmed(assessment.recent_segments, metric, is_worse_overall=is_worse_lately)
+        if not is_worse:
+            in_test += _doubtful(assessment.segments_in_one_look, metric)
+        if not is_worse_lately:
+            lately += _doubtful(assessment.recent_segments, metric)
 
         # One objection per segment: harm before doubt, and the whole test before its last days.
         candidates = [*((row, None) for row in in_test), *((row, RECENT_SEGMENTS) for row in lately)]
@@ -43,19 +47,25 @@ def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
 
 
 def _harmed(segments: Sequence[SegmentRow], metric: Metric | Ratio, *, is_worse_overall: bool) -> list[SegmentRow]:
-    """Return the segments in which a metric is worse, or probably so.
+    """Return the segments in which a metric is worse.
 
     If it is worse for all units together, a segment is to blame only if the largest other one of its attribute is fine.
     """
     rows = [row for row in segments if row.name == metric.name]
     if not is_worse_overall:
-        return [row for row in rows if row.verdict == "worse" or _is_doubtful(row, metric)]
+        return [row for row in rows if row.verdict == "worse"]
 
     def is_confined(attribute: str) -> bool:
         others = [row for row in rows if row.attribute == attribute and row.verdict != "worse"]
         return bool(others) and others[0].verdict in GOOD
 
     return [row for row in rows if row.verdict == "worse" and is_confined(row.attribute)]
+
+
+def _doubtful(segments: Sequence[SegmentRow], metric: Metric | Ratio) -> list[SegmentRow]:
+    """Return the segments in which a metric is probably worse, with an open verdict."""
+    rows = (row for row in segments if row.name == metric.name and row.verdict in {"open", "worse"})
+    return [structs.replace(row, verdict="open") for row in rows if looks_worse(row, metric)]
 
 
 def _of_segment(row: SegmentRow, days: str | None) -> Objection:

@@ -1,10 +1,16 @@
 """Harm that the figures of the test hide: after a full rollout, in segments, and behind an outage."""
 
+from dataclasses import replace
+
 import pytest
 
+from contracts.comparison import Arm
 from readout import words
 from readout.lake import observe
+from readout.observed import Sample, Segment
 from readout.readout import readout
+from sinks.population.cohort import Both
+from tests.readout.observations import observation
 from tests.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 FAILED = {"failed": True}
@@ -83,6 +89,20 @@ def test_named_segments_of_a_large_lake_are_compared_in_a_sample(tmp_path, monke
     assert [segment.value for segment in segments] == ["free", "enterprise"]
     assert sum(sample.units for segment in segments for sample in segment.pair) == pytest.approx(3_500 / 3, rel=0.1)
     assert readout(observed).next_step == "exclude_segment"
+
+
+@pytest.mark.parametrize(
+    ("solved", "step"),
+    [(0.5, "expand"), (0.42, "continue"), (0.2, "exclude_segment")],
+    ids=["chance", "likely", "shown"],
+)
+def test_likely_harm_to_a_segment_holds_the_release_and_shown_harm_stops_it(solved, step):
+    observed = observation({"candidate": {"solved": 0.7}}, units=100_000)
+    trial = observed.trials["candidate"]
+    pair = Both(*(Sample(Arm(150, yes, yes * (1 - yes)), 150, 150, 1.0) for yes in (0.6, solved)))
+    seen = replace(trial.metrics["solved"], segments=[Segment("plan", "enterprise", pair)])
+    trial = replace(trial, metrics={**trial.metrics, "solved": seen})
+    assert readout(replace(observed, trials={"candidate": trial})).next_step == step
 
 
 def test_the_readout_names_an_excluded_segment(tmp_path):
