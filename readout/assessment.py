@@ -15,7 +15,7 @@ from readout.format import rounded, to_second
 from readout.observed import MANY, NOTHING, MetricSeen, Observed, Pair, Sample, Segment, Trial, ordered
 from readout.result import GOOD, EffectRow, MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
 from readout.statistics import Budget, Interval, Level
-from readout.verdicts import Comparison, Standard, compare, looks_worse, values_needed
+from readout.verdicts import Comparison, Standard, compare, looks_worse, refused_unequally, values_needed
 from sinks.population.cohort import Both
 
 NIGHTLY: Final = timedelta(hours=26)
@@ -79,6 +79,12 @@ class Assessment:
     def is_comparable(self) -> bool:
         """Whether a difference says anything about the candidate. Employees are not a random sample."""
         return self.is_concurrent and self.observed.phase != "internal"
+
+    @property
+    def has_unequal_refusals(self) -> bool:
+        """Whether one of the two lost more records than the other. Those that remain may flatter the candidate."""
+        refused = [self.observed.losses.refused.get(name, 0) for name in self.names]
+        return refused_unequally(refused, [self.observed.units[name] for name in self.names])
 
     @property
     def is_decided(self) -> bool:
@@ -247,8 +253,8 @@ class Assessment:
         return (self.contract.experiment.minimum_units if self.contract.experiment else None) or 0
 
     def _verdict(self, metric: Metric | Ratio, seen: MetricSeen, compared: Verdict) -> Verdict:
-        """Return the verdict of a comparison, unless values are missing in both variations, which that cannot show."""
-        if seen.coverage.problem:
+        """Return the verdict of a comparison, unless values or records are missing, which that cannot show."""
+        if seen.coverage.problem or (compared in GOOD and self.has_unequal_refusals):
             return "open"
         if compared == "worse":
             return compared

@@ -3,9 +3,9 @@
 from collections.abc import Collection, Iterator, Mapping
 
 from readout.observed import INCIDENTS, Observed
-from readout.proofs.evidence import refused_unequally
 from readout.result import CheckRow, Grade
 from readout.statistics import differ
+from readout.verdicts import refused_unequally
 
 
 def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[CheckRow]:

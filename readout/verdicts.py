@@ -1,6 +1,7 @@
 """Compares one metric of a candidate with control: the effect, how bad it could still be, and the verdict."""
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -114,6 +115,12 @@ def values_needed(metric: Metric | Ratio) -> int:
     if metric.quantile and not metric.per_call:
         return max(needed, round(_IN_TAIL / min(metric.quantile, 1 - metric.quantile)))
     return needed
+
+
+def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
+    """Return whether variations differ in refused records, beyond chance and by enough to matter."""
+    rates = [count / of for count, of in zip(records, units, strict=True) if of]
+    return bool(rates) and max(rates) - min(rates) > TOLERATED and uneven(records, units)
 
 
 def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:

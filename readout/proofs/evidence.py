@@ -10,8 +10,6 @@ from readout.format import listed, moment, plain, share, shortlist
 from readout.observed import MetricSeen
 from readout.proofs.proof import Objection, Proof
 from readout.result import MetricRow, Rule
-from readout.statistics import uneven
-from readout.verdicts import TOLERATED
 
 _MATERIAL: Final = 0.1
 """The share of records that may be missing in all variations alike."""
@@ -68,12 +66,6 @@ def describe_gaps(assessment: Assessment) -> Iterator[str]:
         yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
 
 
-def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
-    """Return whether variations differ in refused records, beyond chance and by enough to matter."""
-    rates = [count / of for count, of in zip(records, units, strict=True) if of]
-    return bool(rates) and max(rates) - min(rates) > TOLERATED and uneven(records, units)
-
-
 def _figure(assessment: Assessment, rows: Sequence[MetricRow]) -> str:
     covered = min((1 - _uncovered_share(row) for row in rows), default=1)
     refused = sum(assessment.observed.losses.refused.get(name, 0) for name in assessment.names)
@@ -91,7 +83,7 @@ def _missing_records(assessment: Assessment) -> Iterator[Objection]:
     refused = [observed.losses.refused.get(name, 0) for name in assessment.names]
     units = [observed.units[name] for name in assessment.names]
     counts = listed(f"{count:,} of {name}" for name, count in zip(assessment.names, refused, strict=True))
-    if refused_unequally(refused, units):
+    if assessment.has_unequal_refusals:
         text = f"The variations differ in refused records, {counts}: see evidence dlq ls."
         yield Objection("refused", text, breaks=True)
     elif sum(refused) > _MATERIAL * sum(units):

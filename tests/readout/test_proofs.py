@@ -178,11 +178,13 @@ def test_refused_records_count_against_their_own_phase_until_they_are_replayed(t
     refused = [each for each in units if each[2] == "candidate"][::20]
     for each in units:
         play.call(*each, ran={"fallbackUsed": "maybe"} if each in refused else {})
-    assert status(play.read(), "evidence") == "broken"
+    result = play.read()
+    assert (status(result, "evidence"), row(result).verdict) == ("broken", "open")
 
     for day, unit, variation, _ in refused:
         play.expose(day, unit, variation)
     result = play.read()
+    assert row(result).verdict == "better"
     assert (result.proposal, sum(result.units.values())) == ("expand", 2_000)
 
 
