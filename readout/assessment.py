@@ -81,10 +81,14 @@ class Assessment:
         return self.is_concurrent and self.observed.phase != "internal"
 
     @property
+    def refused(self) -> Both[int]:
+        """The records of each that were refused, and that nothing has made up for."""
+        return Both(*(self.observed.losses.refused.get(name, 0) for name in self.names))
+
+    @property
     def has_unequal_refusals(self) -> bool:
         """Whether one of the two lost more records than the other. Those that remain may flatter the candidate."""
-        refused = [self.observed.losses.refused.get(name, 0) for name in self.names]
-        return refused_unequally(refused, [self.observed.units[name] for name in self.names])
+        return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
 
     @property
     def is_decided(self) -> bool:

@@ -68,7 +68,7 @@ def describe_gaps(assessment: Assessment) -> Iterator[str]:
 
 def _figure(assessment: Assessment, rows: Sequence[MetricRow]) -> str:
     covered = min((1 - _uncovered_share(row) for row in rows), default=1)
-    refused = sum(assessment.observed.losses.refused.get(name, 0) for name in assessment.names)
+    refused = sum(assessment.refused)
     least = "" if covered == 1 else "at least "
     records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are")
     return f"Each metric's source covers {least}{share(covered)} of the units; {records} missing."
@@ -80,7 +80,7 @@ def _missing_records(assessment: Assessment) -> Iterator[Objection]:
         text = "Records are missing from the account, so the figures may be wrong: run evidence verify."
         yield Objection("accounted", text, breaks=True)
 
-    refused = [observed.losses.refused.get(name, 0) for name in assessment.names]
+    refused = assessment.refused
     units = [observed.units[name] for name in assessment.names]
     counts = listed(f"{count:,} of {name}" for name, count in zip(assessment.names, refused, strict=True))
     if assessment.has_unequal_refusals:
