@@ -9,7 +9,7 @@ writing half of it. The files are half as large again.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -182,7 +182,7 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     first = next(groups, None)
     if first is None:
         return None
-    rows, found, before = 0, [], schema.empty_table()
+    rows, found, before = 0, [], _first_dictionaries(schema)
     with (
         storage.write(name) as sink,
         pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,
@@ -196,6 +196,23 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
             found.append(group.group_by(keys, use_threads=False).aggregate(ends))
             rows += len(group)
     return sink.file(name, rows), pa.concat_tables(found).unify_dictionaries()
+
+
+@cache
+def _first_dictionaries(schema: pa.Schema) -> pa.Table:
+    """Return a table without rows in which each dictionary has one unused entry.
+
+    Arrow adds to a file's dictionary only if that is not empty, and a column may be null in the first batches.
+    """
+    return pa.Table.from_arrays([_without_rows(field.type) for field in schema], schema=schema)
+
+
+def _without_rows(kind: pa.DataType) -> pa.Array:
+    if pa.types.is_dictionary(kind):
+        return pa.DictionaryArray.from_arrays(pa.array([], kind.index_type), pa.array([""], kind.value_type))
+    if pa.types.is_map(kind):
+        return pa.MapArray.from_arrays([0], _without_rows(kind.key_type), _without_rows(kind.item_type), kind)
+    return pa.array([], kind)
 
 
 def _latest(rows: pa.Table, time: str) -> dict[str, int]:

@@ -1,6 +1,7 @@
 """References to segments and residue have what a checkpoint needs, so that it need not open the files."""
 
 import pyarrow as pa
+import pytest
 
 from contracts.columns import utf8
 from sinks.formats.segments import RESIDUE, hashed, in_memory, stored, write_residue, write_segment
@@ -28,13 +29,13 @@ def test_the_reference_of_a_segment_has_times_flags_and_offsets() -> None:
     assert (segment.rows, segment.min_event_time, segment.max_event_time) == (3, NOON, NOON + 9)
     assert segment.flags == {"a": NOON + 9, "b": NOON + 4}
     assert segment.offsets == {"exposures": (5, 7), "outcomes": (6, 6)}
-    assert read(storage, segment) == rows
+    assert read(storage, segment).to_pylist() == rows.to_pylist()
 
 
 def test_a_segment_has_the_original_record() -> None:
     storage = MemoryStorage()
     rows = events({"kind": "outcome", "value": b"\xff", "key": b"k", "headers": [{"key": "h", "value": None}]})
-    assert read(storage, segment_of(storage, rows, stamp())) == rows
+    assert read(storage, segment_of(storage, rows, stamp())).to_pylist() == rows.to_pylist()
 
 
 def test_the_reference_of_residue_has_the_last_window_end_of_each_flag() -> None:
@@ -55,13 +56,24 @@ def test_tables_with_different_dictionaries_make_one_segment() -> None:
     assert read(storage, segment)["flag_key"].to_pylist() == ["a", "b", "c", "a"]
 
 
+@pytest.mark.parametrize("rare", [{"guardrail": "unsafe"}, {"model_route": "a"}, {"values": [("cost", 1.0)]}])
+def test_a_column_may_have_its_first_value_in_a_later_batch(rare) -> None:
+    storage = MemoryStorage()
+    tables = [events(*[{}] * 200)] * 200 + [events(rare)]
+    segment = write_segment(storage, tables, stamp())
+    assert segment is not None
+    assert len(stored(segment, storage.source(segment)).batches) > 1
+    assert read(storage, segment).slice(39_999).to_pylist() == events({}, rare).to_pylist()
+
+
 def test_columns_are_read_in_any_order_and_from_memory_alike() -> None:
     storage = MemoryStorage()
     rows = events({"offset": 1}, {"offset": 2})
     segment = segment_of(storage, rows, stamp())
     (from_file,), (from_memory,) = stored(segment, storage.source(segment)).batches, in_memory(rows).batches
     columns = ["unit_hash", "offset", "kind"]
-    assert from_file(columns) == from_memory(columns)
+    assert from_file(columns).schema == from_memory(columns).schema
+    assert from_file(columns).to_pylist() == from_memory(columns).to_pylist()
     assert from_file(columns).column_names == columns
     assert hashed(rows.drop_columns(["unit_hash"])) == rows
 
