@@ -9,6 +9,7 @@ from pydantic.alias_generators import to_snake
 
 from contracts.flag_files import (
     SENTENCES,
+    ComparisonRule,
     Experiment,
     FailureRule,
     FallbackRule,
@@ -275,6 +276,11 @@ def _wrong_bound(contract: Contract, rule: RollbackRule) -> Iterator[str]:
         case SegmentRule():
             if contract.metric(rule.metric).kind == "proportion" and rule.worse_by >= 1:
                 yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.05"
+        case ComparisonRule(worse_by=margin):
+            metric = contract.metric(rule.metric)
+            is_bounded = metric.goal == "increase" or not margin.is_relative
+            if metric.kind == "proportion" and is_bounded and margin.amount >= 1:
+                yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.03"
         case MetricRule(above=above, below=below):
             metric = contract.metric(rule.metric)
             if metric.kind == "proportion":

@@ -258,6 +258,16 @@ RuleUnits = Annotated[
 ]
 
 
+class ComparisonRule(_Block):
+    """Roll back when a metric is worse than in control."""
+
+    metric: Name = Field(description="One of the experiment's metrics.")
+    worse_by: MarginField = Field(
+        description="How much worse is too much: `10%` of control, or a number in the metric's own unit, such as "
+        "`0.03` for three points of a proportion."
+    )
+
+
 class MetricRule(_Block):
     """Roll back when a metric crosses a threshold."""
 
@@ -305,7 +315,7 @@ _RULES: Final = {
     "for": "[telemetry rule]",
     "attribute": "[segment rule]",
     "segments": "[segment rule]",
-    "worseBy": "[segment rule]",
+    "worseBy": "[comparison rule]",
     "metric": "[metric rule]",
     "failed": "[failure rule]",
     "cancelled": "[failure rule]",
@@ -322,6 +332,7 @@ RollbackRule = Annotated[
     Annotated[GuardrailRule, Tag("[guardrail rule]")]
     | Annotated[TelemetryRule, Tag("[telemetry rule]")]
     | Annotated[SegmentRule, Tag("[segment rule]")]
+    | Annotated[ComparisonRule, Tag("[comparison rule]")]
     | Annotated[MetricRule, Tag("[metric rule]")]
     | Annotated[FailureRule, Tag("[failure rule]")]
     | Annotated[FallbackRule, Tag("[fallback rule]")],
@@ -370,7 +381,7 @@ class Experiment(_Block):
     primary_metric: Name | None = Field(None, description="The metric that decides.")
     guardrail_metrics: tuple[Name, ...] = Field((), description="Metrics that must not get worse.")
     rollback_when: dict[Name, RollbackRule] = Field(
-        default_factory=dict, description="When to roll back, by name of the rule. One of six kinds, as below."
+        default_factory=dict, description="When to roll back, by name of the rule. One of seven kinds, as below."
     )
     rollback_action: RollbackAction | None = Field(None, description="What people do to roll back.")
 

@@ -18,6 +18,7 @@ from contracts.errors import ContractError
 from contracts.flag_files import (
     FIELD_NAMES,
     SENTENCES,
+    ComparisonRule,
     Experiment,
     Flag,
     FlagFile,
@@ -154,7 +155,8 @@ def _path(error: ErrorDetails) -> FieldPath:
 
 def _problem(error: ErrorDetails) -> str:
     if error["type"] == _MISSPELT:
-        alike = get_close_matches(str(error["loc"][-1]), FIELD_NAMES, n=1)
+        name = str(error["loc"][-1])
+        alike = [] if name in FIELD_NAMES else get_close_matches(name, FIELD_NAMES, n=1)
         return f"is not a field; did you mean {alike[0]}?" if alike else "is not a field here; remove it"
     problem = _PROBLEMS.get(error["type"])
     return problem.format(**error.get("ctx", {})) if problem else error["msg"].removeprefix("Value error, ")
@@ -204,6 +206,10 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
             yield from _wrong_metric(metric, path, experiment.attributes)
     metrics = content["experiment"].get("metrics")  # may be of any type
     yield from _wrong_names(experiment, metrics if isinstance(metrics, dict) else ())
+    has_control = content["experiment"].get("control") is not None or "control" in variations
+    for name, rule in experiment.rollback_when.items():
+        if isinstance(rule, ComparisonRule) and not has_control:
+            yield ("experiment", "rollbackWhen", name), "compares with control; name it in experiment.control"
 
 
 def _wrong_values(flag: Flag) -> Iterator[FieldProblem]:
@@ -305,7 +311,7 @@ def _wrong_names(experiment: Experiment, metrics: Collection[str]) -> Iterator[F
             seen.add(name)
     for name, rule in experiment.rollback_when.items():
         path = (here, "rollbackWhen", name)
-        if isinstance(rule, MetricRule | SegmentRule):
+        if isinstance(rule, ComparisonRule | MetricRule | SegmentRule):
             yield from _undefined((*path, "metric"), rule.metric, metrics)
             yield from _unusable((*path, "metric"), rule, experiment)
         if isinstance(rule, MetricRule) and (rule.above is None) == (rule.below is None):
@@ -314,7 +320,9 @@ def _wrong_names(experiment: Experiment, metrics: Collection[str]) -> Iterator[F
             yield (*path, "attribute"), f"{rule.attribute!r} is not in experiment.attributes; add it there"
 
 
-def _unusable(path: FieldPath, rule: MetricRule | SegmentRule, experiment: Experiment) -> Iterator[FieldProblem]:
+def _unusable(
+    path: FieldPath, rule: ComparisonRule | MetricRule | SegmentRule, experiment: Experiment
+) -> Iterator[FieldProblem]:
     """Yield a metric that a rollback rule names, but that cannot be computed from the last minutes of outcomes."""
     name, metric = rule.metric, experiment.metrics.get(rule.metric)
     if isinstance(metric, RatioDefinition):

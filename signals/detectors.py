@@ -24,4 +24,5 @@ KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
 
 def detectors_of(contract: Contract) -> list[Detector[Any]]:
     """Return a detector for each rollback rule of a flag file."""
-    return [KINDS[type(rule)](contract, name, rule) for name, rule in contract.rollback_rules.items()]
+    rules = contract.rollback_rules.items()
+    return [KINDS[type(rule)](contract, name, rule) for name, rule in rules if type(rule) in KINDS]

@@ -150,6 +150,16 @@ def test_the_example_has_no_error() -> None:
             "window: 3600",
             "50: experiment.metrics.latency.window: is not a duration; write it as 90s, 10m, 24h or 7d",
         ),
+        (
+            "above: 4000, window: 15m, minimumUnits: 200",
+            "worseBy: a lot",
+            "60: experiment.rollbackWhen.latency_guardrail.worseBy: must be a share of control such as 10%",
+        ),
+        (
+            "above: 4000, window: 15m, minimumUnits: 200",
+            "worseBy: 10%, window: 15m",
+            "60: experiment.rollbackWhen.latency_guardrail.window: is not a field here; remove it",
+        ),
         ("worseBy: 0.05", "worseBy: 0", "62: experiment.rollbackWhen.segment_harm.worseBy: must be more than 0"),
         (
             "attribute: plan",

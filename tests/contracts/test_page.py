@@ -34,6 +34,7 @@ BLOCKS: Final[dict[str, type[BaseModel]]] = {
 ROLLBACK_RULES: Final = (
     flag_files.GuardrailRule,
     flag_files.TelemetryRule,
+    flag_files.ComparisonRule,
     flag_files.MetricRule,
     flag_files.FallbackRule,
     flag_files.FailureRule,
