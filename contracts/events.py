@@ -151,9 +151,9 @@ class Exposure(_Event):
 
     variation: Name = Field(description="The variation the unit was assigned.")
     assignment_unit: Name = Field(description="What a unit is: conversation, user, account, ...")
-    model_route: Name
-    prompt_version: Name
-    retrieval_profile: Name
+    model_route: Name | None = Field(None, description="The model or route that ran; absent if it is not known.")
+    prompt_version: Name | None = Field(None, description="The prompt that ran; absent if it is not known.")
+    retrieval_profile: Name | None = Field(None, description="The retrieval that ran; absent if it is not known.")
     fallback_used: bool = Field(description="Whether a fallback ran instead of the assigned route.")
     failed: bool | None = Field(None, description="Whether the call failed and the user got no answer.")
     cancelled: bool | None = Field(None, description="Whether the call was cancelled before any answer.")

@@ -78,12 +78,12 @@ class Route:
         pattern = self.model_pattern
         return pattern is None or re.fullmatch(pattern, model) is not None
 
-    def drift(self, model_route: str, prompt_version: str, retrieval_profile: str) -> list[str]:
-        """Return the `DIMENSIONS` in which a call differs from this route."""
+    def drift(self, model_route: str | None, prompt_version: str | None, retrieval_profile: str | None) -> list[str]:
+        """Return the `DIMENSIONS` in which a call differs from this route; None is what the call does not say."""
         as_planned = {
-            "model_route": self.accepts_model(model_route),
-            "prompt_version": self.prompt_version in {None, prompt_version},
-            "retrieval_profile": self.retrieval_profile in {None, retrieval_profile},
+            "model_route": model_route is None or self.accepts_model(model_route),
+            "prompt_version": prompt_version is None or self.prompt_version in {None, prompt_version},
+            "retrieval_profile": retrieval_profile is None or self.retrieval_profile in {None, retrieval_profile},
         }
         return [dimension for dimension, matches in as_planned.items() if not matches]
 

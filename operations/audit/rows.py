@@ -109,9 +109,9 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "exposures": len(exposures),
         "fallbacks": sum(event.fallback_used is True for event in exposures),
         "failures": sum(event.failed is True for event in exposures),
-        "model_route": opener.model_route,
-        "prompt_version": opener.prompt_version,
-        "retrieval_profile": opener.retrieval_profile,
+        "model_route": opener.model_route or "",
+        "prompt_version": opener.prompt_version or "",
+        "retrieval_profile": opener.retrieval_profile or "",
         "outcomes": len(outcomes),
         "guardrails": len(counted) - len(exposures) - len(outcomes),
         "metrics": _metrics([event for event in outcomes if event.variation == opener.variation], opener, contract),
@@ -148,11 +148,11 @@ def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
     if exposure.fallback_used or exposure.failed or exposure.cancelled:
         return False
     route = contract.variations[exposure.variation]
-    return (
-        not route.accepts_model(exposure.model_route or "")
-        or route.prompt_version not in {None, exposure.prompt_version}
-        or route.retrieval_profile not in {None, exposure.retrieval_profile}
-    )
+    if exposure.model_route is not None and not route.accepts_model(exposure.model_route):
+        return True
+    prompts = {route.prompt_version, exposure.prompt_version} - {None}
+    profiles = {route.retrieval_profile, exposure.retrieval_profile} - {None}
+    return len(prompts) > 1 or len(profiles) > 1
 
 
 def _is_other_unit(exposure: AuditedEvent, contract: Contract) -> bool:

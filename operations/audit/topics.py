@@ -14,7 +14,7 @@ import pyarrow as pa
 from contracts.columns import EVENT, KINDS, Kind, utf8
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, without_ours
 from contracts.errors import OffsetsLost
-from contracts.flags import Contract, ContractBook
+from contracts.flags import DIMENSIONS, Contract, ContractBook
 from contracts.placement import murmur2_partition
 from contracts.records import Record
 from contracts.times import LATEST
@@ -141,8 +141,8 @@ class RecordReader:
     def read(self, records: Sequence[Record]) -> tuple[pa.Table, dict[int, str], set[int], pa.Table]:
         """Return the events that the records hold, and by offset the reasons to refuse the others.
 
-        Also return the offsets of events that earlier versions refused: those that name their unit alone, or have other
-        forms than services should send; and the former as a table.
+        Also return the offsets of events that earlier versions refused: those that name their unit alone, do not say
+        what ran, or have other forms than services should send; and the first of these as a table.
         """
         decoded = []
         for _, part in groupby(records, lambda record: bisect_right(self._changes, record.offset)):
@@ -154,6 +154,8 @@ class RecordReader:
             for batches in ([each.events for each in decoded], [each.unit_events for each in decoded])
         )
         other_forms = {*unit_events["offset"].to_pylist()}.union(*(each.odd for each in decoded))
+        for dimension in DIMENSIONS if self._kind == "exposure" else ():
+            other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
         if self._topic.partitions > 1 and len(events):
             is_here = murmur2_partition(events["unit_id"].combine_chunks(), self._topic.partitions) == self._partition
             copies = {record.offset for record in records if any(name == ORIGIN_HEADER for name, _ in record.headers)}

@@ -79,7 +79,7 @@ def _answers(exposures: pa.Table, variation: str) -> Counter[str]:
     """Count the answers of a variation by model, without reported fallbacks."""
     calls = exposures.filter(pc.equal(exposures["variation"], variation))
     answered = is_answered(calls) & ~is_set(calls["fallback_used"])
-    return Counter(calls["model_route"].filter(pa.array(answered)).to_pylist())
+    return Counter(calls["model_route"].filter(pa.array(answered)).drop_null().to_pylist())
 
 
 def _routes(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:

@@ -76,7 +76,9 @@ class NameCombinations(dict[tuple[Any, ...], int]):
             for column, codes, words in zip(self.columns, self._codes, self._words, strict=True):
                 self._arrays[column] = np.array(codes, dtype=np.int32), pa.array(list(words), pa.string())
         numbered, texts = self._arrays[name]
-        return pa.DictionaryArray.from_arrays(numbered[numbers], texts)
+        indices = numbered[numbers]
+        is_absent = indices < 0 if numbered.min(initial=0) < 0 else None
+        return pa.DictionaryArray.from_arrays(indices, texts, mask=is_absent)
 
     def __missing__(self, combination: tuple[Any, ...]) -> int:
         """Give a number to a new combination."""
@@ -96,7 +98,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
                 flag_key, version = contract.flag_key, contract.version
         texts = (flag_key or "", variation or "", event, version, *others)
         for codes, words, text in zip(self._codes, self._words, texts, strict=True):
-            codes.append(words.setdefault(text, len(words)))
+            codes.append(-1 if text is None else words.setdefault(text, len(words)))
         return number
 
     def _reset(self) -> None:

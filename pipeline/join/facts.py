@@ -101,6 +101,7 @@ class Facts:
             "window_end": pa.array(self._end[chosen], TIMESTAMP),
             "last_exposure_at": pa.array(self._last_exposure[chosen], TIMESTAMP),
             **{name: pa.array(self._counts[name][chosen]) for name in get_args(Count)},
+            **{name: Coded.of(opened[name]).texts(lambda ran: ran or "") for name in DIMENSIONS},
             "metrics": self._metrics.maps[chosen],
             "flags": pa.ListArray.from_arrays(offsets(row, len(opened)), pa.array(MARKS).take(pa.array(mark))),
             "clean": pa.array(~marked.any(axis=1)),
@@ -114,7 +115,7 @@ class Facts:
 # ── Rules, called once for each combination of values ─────────────────────────────────────────────────────────────────
 
 
-def _drifts(contract: Contract, variation: str, *ran: str) -> bool:
+def _drifts(contract: Contract, variation: str, *ran: str | None) -> bool:
     """Return whether an exposure ran something other than the contract names for its variation."""
     route = contract.variations.get(variation)
     return route is not None and bool(route.drift(*ran))

@@ -122,7 +122,7 @@ def test_what_cannot_be_read_costs_only_itself(kind: Kind, changes: dict[str, An
     [
         pytest.param("exposure", {"fallbackUsed": 2}, "fallbackUsed", id="neither yes nor no"),
         pytest.param("exposure", {"failed": "timeout"}, "failed", id="a reason for a boolean"),
-        pytest.param("exposure", {"modelRoute": None}, "modelRoute", id="null for what ran"),
+        pytest.param("exposure", {"modelRoute": ["a"]}, "modelRoute", id="list for what ran"),
         pytest.param("outcome", {"unitId": {"id": 5}}, "unitId", id="object for a unit"),
         pytest.param("outcome", {"unitId": 1e22}, "unitId", id="number that lost its last digits"),
         pytest.param("outcome", {"timestamp": 20260607101530}, "timestamp", id="digits of a date"),

@@ -119,6 +119,14 @@ def test_an_event_without_a_flag_is_apart_from_the_others() -> None:
     assert problem["loc"] == ["variation"]
 
 
+@pytest.mark.parametrize("absent", [..., None, ""])
+def test_an_exposure_need_not_say_what_ran(absent: object) -> None:
+    unknown = record("exposure", 1, modelRoute=absent, promptVersion=absent, retrievalProfile=absent)
+    events = decode("exposure", record("exposure", 0), unknown).events
+    assert events["model_route"].to_pylist() == ["support_model_b", None]
+    assert events["retrieval_profile"].to_pylist() == ["baseline", None]
+
+
 def test_an_outcome_becomes_a_row_with_its_metrics_as_numbers() -> None:
     found = row(decode("outcome", record("outcome")))
     assert found["values"] == {
