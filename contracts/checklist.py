@@ -21,6 +21,7 @@ from contracts.flag_files import (
 )
 from contracts.flag_reader import FieldPath
 from contracts.flags import DIMENSIONS, Contract, Metric, Route
+from contracts.margins import Margin
 from contracts.times import LATEST
 
 Severity = Literal["error", "warning"]
@@ -276,11 +277,8 @@ def _wrong_bound(contract: Contract, rule: RollbackRule) -> Iterator[str]:
         case SegmentRule():
             if contract.metric(rule.metric).kind == "proportion" and rule.worse_by >= 1:
                 yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.05"
-        case ComparisonRule(worse_by=margin):
-            metric = contract.metric(rule.metric)
-            is_bounded = metric.goal == "increase" or not margin.is_relative
-            if metric.kind == "proportion" and is_bounded and margin.amount >= 1:
-                yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.03"
+        case ComparisonRule() if _exceeds_any_share(rule.worse_by, contract.metric(rule.metric)):
+            yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.03"
         case MetricRule(above=above, below=below):
             metric = contract.metric(rule.metric)
             if metric.kind == "proportion":
@@ -289,8 +287,13 @@ def _wrong_bound(contract: Contract, rule: RollbackRule) -> Iterator[str]:
                 yield f"always fires: every {metric.name} is above 0; set a higher bound"
             elif _is_never_negative(metric) and below is not None and below <= 0:
                 yield f"never fires: no {metric.name} is below 0; set a higher bound"
-        case GuardrailRule() | TelemetryRule():
+        case ComparisonRule() | GuardrailRule() | TelemetryRule():
             pass
+
+
+def _exceeds_any_share(margin: Margin, metric: Metric) -> bool:
+    may_multiply = margin.is_relative and metric.goal == "decrease"  # 1% of escalations can become 3%
+    return metric.kind == "proportion" and margin.amount >= 1 and not may_multiply
 
 
 def _wrong_share(allowed: float, other: str = "lower") -> Iterator[str]:

@@ -206,7 +206,11 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
             yield from _wrong_metric(metric, path, experiment.attributes)
     metrics = content["experiment"].get("metrics")  # may be of any type
     yield from _wrong_names(experiment, metrics if isinstance(metrics, dict) else ())
-    has_control = content["experiment"].get("control") is not None or "control" in variations
+    yield from _rules_without_control(experiment, variations)
+
+
+def _rules_without_control(experiment: Experiment, variations: Collection[str]) -> Iterator[FieldProblem]:
+    has_control = experiment.control is not None or "control" in variations
     for name, rule in experiment.rollback_when.items():
         if isinstance(rule, ComparisonRule) and not has_control:
             yield ("experiment", "rollbackWhen", name), "compares with control; name it in experiment.control"
