@@ -17,7 +17,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 from typer._click.exceptions import NoArgsIsHelpError, UsageError  # typer has no public names for them
 
-from contracts.errors import ContractError, EvidenceError, KafkaUnavailable, SettingsError, StorageUnavailable
+from contracts.errors import (
+    ContractError,
+    EvidenceError,
+    KafkaUnavailable,
+    RegistryUnavailable,
+    SettingsError,
+    StorageUnavailable,
+)
 from contracts.text import safe
 
 if TYPE_CHECKING:
@@ -95,7 +102,7 @@ def errors() -> Iterator[None]:
         _fail(f"{error.format_message().rstrip('.')}; see: {command} --help", Exit.USAGE)
     except (SettingsError, ContractError) as error:
         _fail(error, Exit.USAGE)
-    except (KafkaUnavailable, StorageUnavailable) as error:
+    except (KafkaUnavailable, RegistryUnavailable, StorageUnavailable) as error:
         _fail(error, Exit.UNREACHABLE)
     except EvidenceError as error:
         _fail(error, Exit.WRONG)

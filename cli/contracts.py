@@ -1,4 +1,4 @@
-"""`evidence contracts`: checks flag files, compares them, and prints JSON Schemas."""
+"""`evidence contracts`: checks flag files and source files, compares flag files, and prints JSON Schemas."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -16,7 +16,8 @@ from contracts.durations import DAY
 from contracts.errors import ContractError, KafkaError, SettingsError, UnreadableTable
 from contracts.flag_reader import read_flag_file
 from contracts.flags import Contract, ContractBook, Metric, contract_of
-from contracts.schemas import event_schema, flag_file_schema
+from contracts.schemas import event_schema, flag_file_schema, source_file_schema
+from contracts.source_files import Texts, check_sources, is_source_file
 from contracts.text import safe
 from contracts.yaml_lines import read_yaml
 from pipeline.flag_directory import contracts_at, texts_at
@@ -54,25 +55,31 @@ class RuleFinding:
 def check(
     paths: Annotated[
         list[Path] | None,
-        typer.Argument(help="Flag files, or directories of them; default: EVIDENCE_FLAGS.", show_default=False),
+        typer.Argument(
+            help="Flag files, source files, or directories of them; default: EVIDENCE_FLAGS and EVIDENCE_SOURCES.",
+            show_default=False,
+        ),
     ] = None,
     kafka: Annotated[bool, typer.Option("--kafka", help="Check the topics, too.")] = False,
     strict: Annotated[bool, typer.Option("--strict", help="Exit 1 for warnings, too.")] = False,
     as_of: AsOf = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Check flag files before an experiment starts. Exits 1 for errors; docs/flag-files.md explains each rule."""
-    files = texts_at(paths or [load().flags])
+    """Check flag files and source files. Exits 1 for errors; docs/flag-files.md explains each rule."""
+    files, sources = _files_at(paths) if paths else _configured_files(load())
     findings, contracts = check_files(files, _day(as_of))
+    if sources:
+        findings += source_findings(sources, load())
     if any(part.table for contract in contracts for metric in contract.all_metrics for part in metric.parts):
         findings += table_findings(contracts, load().lake)
     unavailable: KafkaError | None = None
     if kafka:
         try:
             findings += topic_findings(load(), contracts)
+            findings += missing_source_topics(load(), sources)
         except KafkaError as error:
             unavailable = error
-    say(json.dumps([asdict(each) for each in findings]) if as_json else _findings(findings, len(files)))
+    say(json.dumps([asdict(each) for each in findings]) if as_json else _findings(findings, len(files) + len(sources)))
     if unavailable is not None:
         raise unavailable
     if any(strict or each.severity == "error" for each in findings):
@@ -100,18 +107,21 @@ def diff(
 @contracts_app.command("schema")
 def schema(
     name: Annotated[
-        Literal["exposure", "outcome", "guardrail", "flag-file", "signal"], typer.Argument(help="The schema to print.")
+        Literal["exposure", "outcome", "guardrail", "flag-file", "source-file", "signal"],
+        typer.Argument(help="The schema to print."),
     ],
     any_flag: Annotated[
         bool, typer.Option("--any-flag", help="Accept events of any flag, without reading flag files.")
     ] = False,
 ) -> None:
-    """Print the JSON Schema of an event, a flag file or a rollback signal.
+    """Print the JSON Schema of an event, a flag file, a source file or a rollback signal.
 
     Schemas of events accept the flags, experiments and variations of the flag files in EVIDENCE_FLAGS.
     """
     if name == "flag-file":
         document = flag_file_schema()
+    elif name == "source-file":
+        document = source_file_schema()
     elif name == "signal":
         document = Signal.json_schema()
     else:
@@ -136,6 +146,38 @@ def _day(text: str | None) -> date:
         return date.fromisoformat(text)
     except ValueError:
         raise SettingsError(f"--as-of {text[:64]}: is not a date; write it as 2026-06-07") from None
+
+
+def _files_at(paths: Sequence[Path]) -> tuple[Texts, Texts]:
+    """Return the flag files at these paths, and the source files."""
+    texts = texts_at(paths)
+    sources = {file: text for file, text in texts.items() if isinstance(text, str) and is_source_file(text)}
+    return {file: text for file, text in texts.items() if file not in sources}, sources
+
+
+def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
+    """Return the flag files and the source files of the settings. Either may be written first."""
+    sources = texts_at([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
+    if sources and not settings.flags.exists():
+        return {}, sources
+    return texts_at([settings.flags], may_be_empty=bool(sources)), sources
+
+
+def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]:
+    yield from map(_invalid, check_sources(sources, settings.topics)[1])
+    for file, text in sources.items():
+        for line in secret_lines(text) if isinstance(text, str) else ():
+            yield _finding("secret", file, line, "", _SECRET)
+
+
+def missing_source_topics(settings: Settings, sources: Texts) -> Iterator[RuleFinding]:
+    """Yield the topics of source files that do not exist; raises KafkaError where the brokers do not answer."""
+    from pipeline.read.topics import await_brokers, offsets_of  # noqa: PLC0415 - loads the Kafka client
+
+    for file, source in check_sources(sources, settings.topics)[0].items():
+        existing = offsets_of(await_brokers(settings.librdkafka()), source.topics)
+        for topic in sorted({*source.topics} - existing.keys()):
+            yield RuleFinding("topics", "error", file, 0, "topic", f"{topic} does not exist; correct its name")
 
 
 def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[list[RuleFinding], list[Contract]]:

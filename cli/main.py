@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "import": Listed("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
     "topics": Listed("cli.topics", "topics", "Create, check or adopt the Kafka topics."),
     "worker": Listed("cli.worker", "worker", "Read the topics and write facts to the lake."),
+    "relay": Listed("cli.relay", "relay", "Publish the records of existing topics as events."),
     "readout": Listed("cli.readout", "readout", "Recommend the next step: expand, continue, pause or roll back."),
     "plan": Listed("cli.plan", "plan", "Estimate the sample size and duration of a test."),
     "serve": Listed("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),

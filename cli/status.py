@@ -130,6 +130,13 @@ def _evaluated(status: Status, rules: Rules) -> str:
     return "\n".join(lines)
 
 
+def _relayed(status: Status) -> str:
+    lines = [f"{source.waiting:,} waiting in {safe(source.topic)}" for source in status.sources]
+    if status.relay_dead_letters:
+        lines.append(f"dead letters: {status.relay_dead_letters:,}; after a fix: evidence relay --retry")
+    return "\n".join(lines)
+
+
 def _name_flags(flags: list[str]) -> str:
     named = ", ".join(map(safe, flags[:_MOST_FLAGS]))
     return f"{named} and {len(flags) - _MOST_FLAGS} more" if len(flags) > _MOST_FLAGS else named
@@ -160,6 +167,7 @@ def _progress(status: Status) -> Table:
     closed = min((each.closed_through for each in partitions if each.closed_through is not None), default=None)
     rows = {
         "waiting": ", ".join(f"{count:,} {safe(topic)}" for topic, count in waiting.items()),
+        "relay": _relayed(status),
         "last checkpoint": "" if committed is None else f"{elapsed(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
         "window rules": _evaluated(status, "window"),

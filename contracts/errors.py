@@ -9,7 +9,7 @@ class EvidenceError(Exception):
 
 
 class ContractError(EvidenceError):
-    """A flag file is invalid.
+    """A flag file or a source file is invalid.
 
     `file` is the path as given, `line` is 1-based (0 where unknown), `field` the dotted path of the field.
     """
@@ -63,6 +63,10 @@ class UnreadableTable(EvidenceError):
 
 class StorageUnavailable(EvidenceError):
     """The storage cannot be read or written."""
+
+
+class RegistryUnavailable(EvidenceError):
+    """The schema registry cannot be reached, or refuses this user."""
 
 
 class OutOfMemory(EvidenceError):

@@ -74,7 +74,7 @@ def read_flag_file(text: str, file: str) -> ReadFlagFile:
     yaml = read_yaml(text, file)
     document, found, left_out = _validated(yaml.content)
     mistyped = [*_mistyped(yaml.content)]
-    problems = [(_path(each), _problem(each)) for each in sorted(found, key=lambda each: each["type"] != _MISSPELT)]
+    problems = [field_problem(each) for each in sorted(found, key=lambda each: each["type"] != _MISSPELT)]
     if document is not None:
         between = [each for each in _contradictions(document, yaml.content) if not _overlaps(each[0], left_out)]
         problems += between
@@ -153,10 +153,15 @@ def _path(error: ErrorDetails) -> FieldPath:
     return tuple(step for step in error["loc"] if not (isinstance(step, str) and step.startswith("[")))
 
 
-def _problem(error: ErrorDetails) -> str:
+def field_problem(error: ErrorDetails, field_names: Collection[str] = FIELD_NAMES) -> FieldProblem:
+    """Return the field of one of pydantic's errors, and what is wrong with it in the terms of a YAML file."""
+    return _path(error), _problem(error, field_names)
+
+
+def _problem(error: ErrorDetails, field_names: Collection[str]) -> str:
     if error["type"] == _MISSPELT:
         name = str(error["loc"][-1])
-        alike = [] if name in FIELD_NAMES else get_close_matches(name, FIELD_NAMES, n=1)
+        alike = [] if name in field_names else get_close_matches(name, field_names, n=1)
         return f"is not a field; did you mean {alike[0]}?" if alike else "is not a field here; remove it"
     problem = _PROBLEMS.get(error["type"])
     return problem.format(**error.get("ctx", {})) if problem else error["msg"].removeprefix("Value error, ")

@@ -17,6 +17,7 @@ from contracts.events import MODELS, UNIT_ALONE
 from contracts.flag_files import FlagFile
 from contracts.flag_reader import YES_OR_NO
 from contracts.flags import DIMENSIONS, Contract, ContractBook
+from contracts.source_files import SourceFile
 
 Schema = dict[str, Any]
 
@@ -66,6 +67,12 @@ def flag_file_schema() -> Schema:
         rule = parts["Experiment"]["properties"][name]
         next((part for part in rule.get("anyOf", ()) if part.get("type") == "array"), rule)["uniqueItems"] = True
     return {"$schema": _DIALECT, "$id": f"{_BASE}flag-file", **schema}
+
+
+def source_file_schema() -> Schema:
+    """Return the schema of a source file. It does not know which fields each kind of event needs."""
+    schema: Schema = SourceFile.model_json_schema(by_alias=True, schema_generator=_Plain)
+    return {"$schema": _DIALECT, "$id": f"{_BASE}source-file", **schema}
 
 
 def _falls_under(contract: Contract) -> list[Schema]:

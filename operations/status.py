@@ -10,10 +10,11 @@ from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, SettingsError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from contracts.text import elapsed
+from contracts.text import elapsed, safe
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
+from pipeline.read.relay_progress import SourceProgress, count_relay_dead_letters, read_relay_progress
 from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.settings import Settings
 from pipeline.telemetry.health import overdue_after
@@ -109,6 +110,10 @@ class Status:
     """Whether a broker answers."""
     rules: Sequence[RuleProgress] = ()
     """How far the rollback rules of each flag have been evaluated."""
+    sources: Sequence[SourceProgress] = ()
+    """How far `evidence relay` has read each of its topics."""
+    relay_dead_letters: int = 0
+    """Those that wait for `evidence relay --retry`."""
 
     @property
     def fine(self) -> bool:
@@ -123,8 +128,14 @@ def look(settings: Settings, now: int) -> Status:
     manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
     names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
     unreachable, topics = list[Blocker](), dict[str, TopicOffsets]()
+    relayed: Sequence[SourceProgress] = ()
+    relay_dead_letters = 0
     try:
-        topics = offsets_of(await_brokers(settings.librdkafka(), TIMEOUT_S), names)
+        client = await_brokers(settings.librdkafka(), TIMEOUT_S)
+        topics = offsets_of(client, names)
+        if progress := read_relay_progress(client, settings, now):
+            relayed = progress.sources
+            relay_dead_letters = count_relay_dead_letters(client, settings)
     except KafkaUnavailable as error:
         text, _, fix = str(error).partition("; ")
         unreachable, names = [Blocker(f"{text[0].upper()}{text[1:]}.", fix)], []
@@ -154,7 +165,12 @@ def look(settings: Settings, now: int) -> Status:
         brokers=settings.bootstrap_servers,
         partitions=partitions,
         refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
-        problems=[*unreachable, *damage, *blockers(worker_problems, names, topics, partitions, flags.wrong, now)],
+        problems=[
+            *unreachable,
+            *damage,
+            *blockers(worker_problems, names, topics, partitions, flags.wrong, now),
+            *relay_blockers(relayed, now),
+        ],
         totals=dict(sorted(sum((Counter(each.totals) for each in manifests.values()), Counter[str]()).items())),
         harm=[
             Harm(each.id, each.flag_key, each.rule, each.variation, each.severity, each.time, each.summary)
@@ -162,6 +178,8 @@ def look(settings: Settings, now: int) -> Status:
         ],
         reachable=not unreachable,
         rules=_rule_progress(storage, flags.contracts),
+        sources=relayed,
+        relay_dead_letters=relay_dead_letters,
     )
 
 
@@ -233,3 +251,17 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; without one, its flag is unknown."
         yield Blocker(text, f"correct the file, then: evidence contracts check {error.file}")
+
+
+def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Blocker]:
+    """Yield the source topics in which the relay is behind or paused."""
+    for source in sources:
+        if not source.is_behind(now) and not source.trouble:
+            continue
+        lag = f"{elapsed(now - source.through)} behind" if source.through else "behind"
+        text = f"The relay is {lag} in {source.topic}: {source.waiting:,} records wait, and so does closing windows."
+        cause, _, fix = safe(source.trouble).partition("; ")
+        if cause:
+            yield Blocker(f"{text} It is paused: {cause}.", fix)
+        else:
+            yield Blocker(text, "evidence relay, if none runs; to end relaying for good: evidence relay --retire")

@@ -79,6 +79,12 @@ def _trace_url(value: str) -> str:
     return value
 
 
+def _registry_url(value: str) -> str:
+    if not value.startswith(("https://", "http://")) or "@" in value:
+        raise ValueError(f"write https://host:port; credentials go into {PREFIX}SCHEMA_REGISTRY_USERNAME and _PASSWORD")
+    return value
+
+
 Size = Annotated[int, BeforeValidator(_size), Field(gt=0)]
 TopicName = Annotated[str, AfterValidator(_topic)]
 Session = Annotated[Duration, Field(gt=0), AfterValidator(_session)]
@@ -109,6 +115,7 @@ class Settings(BaseModel):
         min_length=1,
     )
     flags: Path = _setting("./flags", "Directory of flag files (*.yaml, *.yml)")
+    sources: Path = _setting("./sources", "Directory of the source files of `evidence relay` (*.yaml, *.yml)")
     group: str = _setting("evidence", "Consumer group of the workers", min_length=1, max_length=249)
     exposures_topic: TopicName = _setting("exposures", "Topic of exposures")
     outcomes_topic: TopicName = _setting("outcomes", "Topic of outcomes")
@@ -156,7 +163,9 @@ class Settings(BaseModel):
     )
 
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)
-    web_port: int = _setting(6066, "Port of the worker's web server; 0 disables it", ge=0, le=_GREATEST_PORT)
+    web_port: int = _setting(
+        6066, "Port of the worker's web server; 0 disables it. A relay's default is 6065", ge=0, le=_GREATEST_PORT
+    )
     log_level: Annotated[Literal["DEBUG", "INFO", "WARNING", "ERROR"], BeforeValidator(str.upper)] = _setting(
         "INFO", "Minimum log level"
     )
@@ -189,6 +198,16 @@ class Settings(BaseModel):
     kafka_ssl_cert: Path | None = _setting(None, "PEM file with the client's certificate")
     kafka_ssl_key: Path | None = _setting(None, "PEM file with the client's private key")
     kafka_ssl_key_password: SecretStr | None = _setting(None, "Password of that key")
+
+    schema_registry_url: Annotated[str, AfterValidator(_registry_url)] | None = _setting(
+        None, "URL of the schema registry of Avro and Protobuf sources, without credentials"
+    )
+    schema_registry_username: str | None = _setting(None, "User name or API key for the registry")
+    schema_registry_password: SecretStr | None = _setting(None, "Password or API secret; without a user name, a token")
+    schema_registry_ssl_ca: Path | None = _setting(None, "PEM file with the certificate authorities of the registry")
+    schema_registry_ssl_cert: Path | None = _setting(None, "PEM file with the client's certificate for the registry")
+    schema_registry_ssl_key: Path | None = _setting(None, "PEM file with the private key of that certificate")
+    schema_registry_ssl_key_password: SecretStr | None = _setting(None, "Password of that key")
 
     @model_validator(mode="after")
     def _go_together(self) -> Self:
@@ -321,6 +340,6 @@ def _line(fault: Any, arguments: dict[str, object]) -> str:  # noqa: ANN401  # p
         return problem
     field = str(fault["loc"][0])
     name = PREFIX + field.upper()
-    secret = field.endswith("password")
+    secret = field.endswith(("password", "registry_url"))  # a wrong URL may contain one
     value = "…" if secret else arguments.get(field, "")
     return f"{name}={value}: {problem[0].lower()}{problem[1:]}"

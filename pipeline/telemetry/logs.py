@@ -28,7 +28,7 @@ _SASL_BYTES: Final = r"""(?<=sasl_auth_bytes=)b(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\
 
 def configure(settings: Settings) -> None:
     """Send all log lines to stderr, in the format and from the level of the settings."""
-    hidden = _secrets(settings.kafka_sasl_password, settings.kafka_ssl_key_password)
+    hidden = _secrets(settings.kafka_sasl_password, settings.kafka_ssl_key_password, settings.schema_registry_password)
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Formatter(hidden, as_json=settings.log_format == "json"))
     logging.basicConfig(level=settings.log_level, handlers=[handler], force=True)

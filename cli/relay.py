@@ -1,0 +1,183 @@
+"""The command `evidence relay`."""
+
+import json
+import signal
+import threading
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from cli.console import Exit, JsonOption, say, shown_progress
+from contracts.durations import parse_duration
+from contracts.errors import SettingsError
+from contracts.mapping import ABSENCES
+from contracts.text import safe
+from operations.relay.metrics import serving_metrics
+from operations.relay.publisher import Tally
+from operations.relay.relay import Relay
+from operations.relay.retry import Retry, retire
+from operations.relay.sources import Source
+from operations.relay.trial import Trial, try_sources
+from pipeline.clock import Clock
+from pipeline.settings import Settings, load
+from pipeline.telemetry.logs import configure
+
+
+def relay(  # noqa: PLR0913 - the options of the command
+    *,
+    stop_at_end: Annotated[
+        bool, typer.Option("--stop-at-end", help="Read up to the end offsets found at the start, then exit.")
+    ] = False,
+    count: Annotated[
+        int | None,
+        typer.Option("--try", metavar="N", min=1, max=10_000, help="Show N recent records as events; publish nothing."),
+    ] = None,
+    topic: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME", help="With --try: only this topic. Lists its paths if it has no source file."),
+    ] = None,
+    retry: Annotated[bool, typer.Option("--retry", help="Relay the records of dead letters again, then exit.")] = False,
+    since: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="With --retry: all records of this last time, such as 2d.")
+    ] = None,
+    retires: Annotated[
+        bool, typer.Option("--retire", help="Delete the relays' offsets, so that workers no longer wait for them.")
+    ] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Read other systems' topics, and publish their records as events, by the files in EVIDENCE_SOURCES.
+
+    Exits 4 if it ends by itself and has left dead letters. With --try, exits 1 if a record would be refused.
+    """
+    if sum((stop_at_end, count is not None, retry, retires)) > 1:
+        raise SettingsError("--stop-at-end, --try, --retry and --retire exclude each other; choose one")
+    if topic and count is None:
+        raise SettingsError("--topic is only for --try; add --try 20")
+    if since is not None and not retry:
+        raise SettingsError("--since is only for --retry; add it")
+    settings = load()
+    configure(settings)
+
+    if count is not None:
+        _try(settings, count, topic or [], as_json=as_json)
+    elif retry:
+        _retry(settings, since, as_json=as_json)
+    elif retires:
+        retire(settings)
+        say("Workers no longer wait for a relay. One that starts now reads its sources from the beginning.")
+    else:
+        _run(settings, stop_at_end=stop_at_end, as_json=as_json)
+
+
+def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
+    stop = threading.Event()
+    instance = Relay(settings, stop, stop_at_end=stop_at_end)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stop.set())
+    with serving_metrics(settings, instance), shown_progress("records") as progress:
+        instance.run(progress)
+    if not stop.is_set():
+        _report(instance.publisher.tallies, instance.sources, {}, as_json=as_json)
+
+
+def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
+    try:
+        start = None if since is None else Clock().now() - parse_duration(since)
+    except ValueError as error:
+        raise SettingsError(f"--since: {error}") from None
+    job = Retry(settings)
+    if start is None:
+        job.dead_letters()
+    else:
+        job.since(start)
+    _report(job.publisher.tallies, job.sources, job.gone, as_json=as_json)
+
+
+def _report(
+    tallies: Mapping[str, Tally], sources: Mapping[str, Source], gone: Mapping[str, int], *, as_json: bool
+) -> None:
+    has_letters = any(tally.dead_letters for tally in tallies.values())
+    if as_json:
+        topics = {topic: asdict(tally) | {"dead_letters": {**tally.dead_letters}} for topic, tally in tallies.items()}
+        say(json.dumps({"topics": topics, "gone": gone}))
+    else:
+        lines = [line for topic, tally in sorted(tallies.items()) for line in _tally_lines(topic, tally)]
+        lines += _absences(sources)
+        lines += [
+            f"{topic}: {_many(count, 'record')} expired, or without a source file" for topic, count in gone.items()
+        ]
+        if has_letters:
+            lines.append("After a fix, relay the dead letters with: evidence relay --retry")
+        say("\n".join(map(safe, lines)) or "Nothing to relay.")
+    if has_letters or gone:
+        raise typer.Exit(Exit.PARTLY)
+
+
+def _tally_lines(topic: str, tally: Tally) -> Iterator[str]:
+    events = ", ".join(_many(count, kind) for kind, count in tally.events.items() if count) or "no events"
+    skipped = f"; {tally.skipped:,} matched no entry" if tally.skipped else ""
+    yield f"{topic}: {_many(tally.records, 'record')} gave {events}{skipped}"
+    for reason, count in tally.dead_letters.most_common():
+        yield f"  {_many(count, 'dead letter')}: {reason}"
+
+
+def _absences(sources: Mapping[str, Source]) -> Iterator[str]:
+    for source in dict.fromkeys(sources.values()):
+        for (field, reason), count in sorted(source.mapping.absent.items()):
+            place = f"{source.file}: events.{field.entry}.fields.{field.name}"
+            yield f"{place}: {field.paths} {ABSENCES[reason]} in {_many(count, 'record')}"
+
+
+def _try(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:
+    trials = try_sources(settings, count, topics)
+    if as_json:
+        say(json.dumps([asdict(trial) for trial in trials]))
+    else:
+        texts = (map(safe, _event_lines(trial) if trial.file else _path_lines(trial)) for trial in trials)
+        say("\n\n".join("\n".join(lines) for lines in texts))
+    if not all(trial.is_fine for trial in trials):
+        raise typer.Exit(Exit.WRONG)
+
+
+def _event_lines(trial: Trial) -> Iterator[str]:
+    yield f"{trial.topic}: the newest {_many(len(trial.records), 'record')}, read by {trial.file}"
+    fates = Counter[tuple[str, str]]()
+    for record in trial.records:
+        for event in record.events:
+            fates["event", "refused by a worker" if event.refusal else "accepted by a worker"] += 1
+            yield ""
+            verdict = f"a worker would refuse it: {event.refusal}" if event.refusal else "a worker would accept it"
+            yield f"{'✗' if event.refusal else '✓'} {record.position}: {event.kind}; {verdict}"
+            yield f"  {json.dumps(event.event, ensure_ascii=False)}"
+        if record.problem:
+            fates["record", "not relayed"] += 1
+            yield ""
+            yield f"✗ {record.position}: dead letter; {record.problem}"
+        elif not record.events:
+            fates["record", "matched no entry"] += 1
+
+    if fates:
+        yield ""
+        yield ", ".join(f"{_many(count, noun)} {fate}" for (noun, fate), count in sorted(fates.items()))
+    for warning in trial.warnings:
+        yield f"! {warning}"
+
+
+def _path_lines(trial: Trial) -> Iterator[str]:
+    yield f"{trial.topic} has no source file. Its newest {_many(len(trial.records), 'record')}, in {trial.format}:"
+    rows = [("path", "type", "records")]
+    rows += [(safe(found.path), " or ".join(found.types), f"{found.records:,}") for found in trial.paths]
+    path_width, type_width, _ = (max(map(len, column)) for column in zip(*rows, strict=True))
+    if trial.paths:
+        yield ""
+        for path, types, records in rows:
+            yield f"{path:<{path_width}}  {types:<{type_width}}  {records:>7}"
+    for problem, count in Counter(record.problem for record in trial.records if record.problem).items():
+        yield f"✗ {_many(count, 'record')}: {problem}"
+
+
+def _many(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

@@ -1,0 +1,229 @@
+"""The fields of a source file, which says what another system's records mean, and the reader of such files.
+
+The descriptions are those of the JSON Schema that editors read. `contracts.mapping` applies a source file to records.
+"""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from difflib import get_close_matches
+from typing import Annotated, Any, Final, Literal
+from zoneinfo import ZoneInfo
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Field, Tag, ValidationError
+
+from contracts.columns import Kind
+from contracts.errors import ContractError
+from contracts.events import MODELS, Name
+from contracts.flag_reader import FieldProblem, field_problem
+from contracts.yaml_lines import YamlFile, read_yaml
+
+Format = Literal["json", "avro", "protobuf"]
+
+Texts = Mapping[str, str | ContractError]
+"""The text of each file by its name, or why it cannot be read."""
+
+EVENT_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {
+    kind: frozenset(str(info.alias) for info in model.model_fields.values()) for kind, model in MODELS.items()
+}
+"""The fields of each kind, as JSON names them. Further fields of an outcome are its values."""
+
+REQUIRED: Final[Mapping[Kind, tuple[str, ...]]] = {
+    "exposure": ("event", "unitId", "variation", "assignmentUnit"),
+    "outcome": ("event", "unitId"),
+    "guardrail": ("event", "unitId", "guardrail", "value", "severity"),
+}
+
+ATTRIBUTE: Final = "attributes."
+
+_KEYS: Final = ("topic", "format", "events", "kind", "where", "set", "fields", "from", "map", "otherwise", "times")
+
+
+def _zone(name: str) -> str:
+    try:
+        ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        raise ValueError("is not a time zone; write UTC, or a name such as Europe/Berlin") from None
+    return name
+
+
+def _constant(value: object) -> object:
+    if not isinstance(value, str | int | float):
+        raise ValueError("must be text, a number, true or false")  # noqa: TRY004 - pydantic reads ValueError
+    return value
+
+
+def _shape(value: object) -> str:
+    return "[list]" if isinstance(value, list | tuple) else "[one]"
+
+
+def _block_or_shape(value: object) -> str:
+    return "[block]" if isinstance(value, dict | BaseModel) else _shape(value)
+
+
+Constant = Annotated[Any, AfterValidator(_constant), Field(json_schema_extra={"type": ["string", "number", "boolean"]})]
+RecordPath = Annotated[str, Field(min_length=1, max_length=1024)]
+TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
+
+_OnePath = Annotated[RecordPath, Tag("[one]")]
+_Paths = Annotated[tuple[RecordPath, ...], Field(min_length=1), Tag("[list]")]
+_OneValue = Annotated[Constant | None, Tag("[one]")]
+_Values = Annotated[tuple[Constant | None, ...], Field(min_length=1), Tag("[list]")]
+
+
+class _Block(BaseModel):
+    model_config = ConfigDict(strict=True, frozen=True, extra="forbid", allow_inf_nan=False)
+
+
+class Negation(_Block):
+    """Matches all values but these."""
+
+    not_: Annotated[_OneValue | _Values, Discriminator(_shape)] = Field(
+        alias="not", description="A value, or a list of values. `{not: null}` matches if the path has any value."
+    )
+
+
+class Conversion(_Block):
+    """A value of the record, converted."""
+
+    from_: Annotated[_OnePath | _Paths, Discriminator(_shape)] = Field(
+        alias="from", description="A path, or a list of paths of which the first with a value counts."
+    )
+    map: dict[str, Constant] | None = Field(None, description="Replaces each value. Other values are absent.")
+    otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
+    times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
+    zone: Annotated[str, AfterValidator(_zone)] | None = Field(
+        None, description="For `timestamp`: the time zone of times that have none, such as `UTC`."
+    )
+
+
+Condition = Annotated[_OneValue | _Values | Annotated[Negation, Tag("[block]")], Discriminator(_block_or_shape)]
+Origin = Annotated[_OnePath | _Paths | Annotated[Conversion, Tag("[block]")], Discriminator(_block_or_shape)]
+
+
+class EventEntry(_Block):
+    """Gives one event for each record that matches."""
+
+    kind: Kind = Field(description="The kind of event.")
+    where: dict[RecordPath, Condition] = Field(
+        {}, description="By path: the value that it must have, or a list of values. `null` stands for no value."
+    )
+    set: dict[Name, Constant] = Field(
+        {}, description="Constant fields of the event. For a field that `fields` names too, this is its default."
+    )
+    fields: dict[Name, Origin] = Field({}, description="By field of the event: its path in the record.")
+
+
+class SourceFile(_Block):
+    """What the records of some topics mean."""
+
+    topic: Annotated[
+        Annotated[TopicName, Tag("[one]")] | Annotated[tuple[TopicName, ...], Field(min_length=1), Tag("[list]")],
+        Discriminator(_shape),
+    ] = Field(description="The topic, or a list of topics.")
+    format: Format = Field("json", description="The format of values. `avro` and `protobuf` need a schema registry.")
+    events: tuple[EventEntry, ...] = Field(
+        min_length=1, description="Each entry that matches a record gives one event. Other records are skipped."
+    )
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        return (self.topic,) if isinstance(self.topic, str) else self.topic
+
+
+def is_source_file(text: str) -> bool:
+    """Return whether a YAML text is meant as a source file, valid or not."""
+    keys = {line.partition(":")[0] for line in text.removeprefix("\ufeff").splitlines()}
+    return "flag" not in keys and not keys.isdisjoint({"topic", "events"})
+
+
+def read_source_file(text: str, file: str) -> tuple[SourceFile | None, list[ContractError]]:
+    """Return a source file if it is valid, and otherwise all that is wrong with it. `file` is its name in messages."""
+    try:
+        yaml = read_yaml(text, file)
+    except ContractError as error:
+        problem = error.problem.replace("a flag: block", "topic: and events:")
+        return None, [ContractError(file, error.line, error.field, problem)]
+
+    try:
+        source = SourceFile.model_validate_json(json.dumps(yaml.content))
+    except ValidationError as invalid:
+        return None, _errors(yaml, invalid)
+
+    errors = [
+        yaml.error(("events", index, *path), problem)
+        for index, entry in enumerate(source.events)
+        for path, problem in (*_wrong_fields(entry), *_wrong_conversions(entry), *_missing_fields(entry))
+    ]
+    return (None if errors else source), errors
+
+
+def check_sources(texts: Texts, own_topics: Iterable[str]) -> tuple[dict[str, SourceFile], list[ContractError]]:
+    """Return the valid source files by name, and all that is wrong with the others."""
+    definitions = {}
+    errors = []
+    taken = dict.fromkeys(own_topics, "is a topic that the relay writes to; name the other system's topic")
+    for file, text in texts.items():
+        if isinstance(text, ContractError):
+            errors.append(text)
+            continue
+        definition, invalid = read_source_file(text, file)
+        errors += invalid
+        if definition is None:
+            continue
+        for topic in definition.topics:
+            if topic in taken:
+                errors.append(read_yaml(text, file).error(["topic"], f"{topic} {taken[topic]}"))
+            taken.setdefault(topic, f"is in {file} too; put all its events into one file")
+        definitions[file] = definition
+    return definitions, errors
+
+
+def _errors(yaml: YamlFile, invalid: ValidationError) -> list[ContractError]:
+    details = sorted(invalid.errors(include_input=False), key=lambda error: error["type"] != "extra_forbidden")
+    errors = []
+    for detail in details:
+        path, problem = field_problem(detail, _KEYS)
+        if detail["type"] == "string_pattern_mismatch":
+            problem = "is not a topic name; use letters, digits, dots, underscores and hyphens"
+        if detail["type"] != "too_short" or len(details) == 1:  # pydantic also reports a list without valid entries
+            errors.append(yaml.error(path, problem))
+    return errors
+
+
+def _wrong_fields(entry: EventEntry) -> Iterator[FieldProblem]:
+    known = EVENT_FIELDS[entry.kind]
+    for block, names in (("set", entry.set), ("fields", entry.fields)):
+        for name in names:
+            if name in known or name.startswith(ATTRIBUTE) or entry.kind == "outcome":
+                continue
+            alike = get_close_matches(name, known, n=1)
+            fix = f"did you mean {alike[0]}?" if alike else f"write {ATTRIBUTE}{name}, or move it to an outcome"
+            yield (block, name), f"is not a field of {entry.kind}s; {fix}"
+
+    for name in ("eventId", "timestamp", "attributes"):
+        if name in entry.set:
+            yield ("set", name), "cannot be a constant; move it to fields, with a path"
+
+
+def _wrong_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
+    for name, origin in entry.fields.items():
+        if not isinstance(origin, Conversion):
+            continue
+        if origin.otherwise is not None and origin.map is None:
+            yield ("fields", name, "otherwise"), "is only for map; a default for absent values goes into set"
+        if origin.zone is not None and name != "timestamp":
+            yield ("fields", name, "zone"), "is only for timestamp; remove it"
+        if origin.times is not None and (origin.map is not None or name == "timestamp"):
+            yield ("fields", name, "times"), "is not for map or timestamp, whose unit is detected; remove it"
+
+
+def _missing_fields(entry: EventEntry) -> Iterator[FieldProblem]:
+    given = entry.set.keys() | entry.fields.keys()
+    names_flag = not given.isdisjoint({"flagKey", "experimentKey"})
+    required = {*REQUIRED[entry.kind]}
+    if names_flag:
+        required.add("variation")
+    elif "variation" in given | required:
+        required.add("flagKey")
+    for name in sorted(required - given):
+        yield (), f"has no {name}; add it to fields with its path, or to set as a constant"

@@ -1,0 +1,24 @@
+# Track calls from Segment's Kafka destination. Its default mapping sends whole events as JSON, without a key.
+topic: segment.events
+events:
+  # Segment's A/B testing spec; GrowthBook's guide spells the properties in camelCase.
+  - kind: exposure
+    where: {type: track, event: Experiment Viewed}
+    set: {event: experiment_viewed, assignmentUnit: user}
+    fields:
+      eventId: messageId
+      unitId: [userId, anonymousId]  # use the ID that your experiment assigns by
+      timestamp: timestamp
+      flagKey: [properties.experiment_name, properties.experimentId]
+      variation: [properties.variation_name, properties.variationId]
+      attributes.locale: context.locale
+
+  # One entry per event that a metric reads. It names no flag, so it counts for every flag of its user.
+  - kind: outcome
+    where: {type: track, event: Ticket Closed}
+    set: {event: ticket_closed}
+    fields:
+      eventId: messageId
+      unitId: [userId, anonymousId]
+      timestamp: timestamp
+      resolved: properties.resolved

@@ -1,0 +1,14 @@
+# A helpdesk's own topic in Avro, which knows nothing of experiments. It needs EVIDENCE_SCHEMA_REGISTRY_URL.
+topic: helpdesk.tickets
+format: avro
+events:
+  - kind: outcome
+    where: {type: [closed, merged]}
+    set: {event: ticket_closed}
+    fields:
+      eventId: id
+      unitId: [ticket.conversation_id, ticket.id]
+      timestamp: closed_at
+      solved: {from: status, map: {solved: true, escalated: false}}
+      cost: {from: cost_cents, times: 0.01}
+      attributes.plan: account.plan

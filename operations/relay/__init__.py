@@ -1,0 +1,1 @@
+"""The relay: reads other teams' topics, maps their records to events, and publishes these to our three topics."""

@@ -1,0 +1,98 @@
+"""Decodes the values of source records: JSON here, Avro and Protobuf through `registry`."""
+
+import json
+from collections.abc import Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from confluent_kafka import Message
+
+from contracts.errors import EvidenceError, SettingsError
+from contracts.record_paths import Fields
+from contracts.records import unframed
+from contracts.source_files import Format
+from pipeline.settings import Settings
+from sinks.extras import remedy
+
+if TYPE_CHECKING:
+    from operations.relay.registry import Registry
+
+SCHEMA_HEADER: Final = "__value_schema_id"
+"""Has the schema's ID if the value does not begin with it."""
+
+_decode_json: Final = msgspec.json.Decoder().decode
+
+
+class Unreadable(EvidenceError):
+    """A record cannot be decoded. The message never quotes it."""
+
+
+class Formats:
+    """The decoders of one process, which share the registry's schemas."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+
+    def decoder(self, name: Format, user: str) -> Callable[[Message], list[Fields]]:
+        """Return what decodes a record to its objects. Raises SettingsError, which names `user`, without a registry."""
+        if name == "json":
+            return decode_json
+        if self._settings.schema_registry_url is None:
+            raise SettingsError(f"{user} needs a schema registry; set EVIDENCE_SCHEMA_REGISTRY_URL")
+        registry = self._registry
+        return lambda message: [] if message.value() is None else _objects(registry.decode(name, message))
+
+    def detect(self, message: Message) -> Format:
+        """Return the format of a record. Raises SettingsError if only a registry can tell, and there is none."""
+        value = message.value() or b""
+        if SCHEMA_HEADER not in dict(message.headers() or ()) and unframed(value) is None:
+            return "json"
+        try:
+            decode_json(message)
+        except Unreadable:
+            self.decoder("avro", f"the topic {message.topic()}")
+            return self._registry.format_of(message)
+        return "json"
+
+    @cached_property
+    def _registry(self) -> "Registry":
+        try:
+            from operations.relay.registry import Registry  # noqa: PLC0415 - an extra
+        except ImportError:
+            raise SettingsError(f"support for Avro and Protobuf is not installed; {remedy('registry')}") from None
+        return Registry(self._settings)
+
+
+def decode_json(message: Message) -> list[Fields]:
+    """Return the object in a record, or those of an array; none for a tombstone. Raises Unreadable."""
+    value = message.value()
+    if value is None:
+        return []
+    try:
+        content = _decode_json(value)
+    except (ValueError, RecursionError):
+        content = _decode_leniently(value)
+    return [content] if type(content) is dict else _objects(content)
+
+
+def _decode_leniently(value: bytes) -> object:
+    """Read what producers write besides strict JSON: a schema ID, a byte order mark, NaN, broken characters."""
+    payload = unframed(value)
+    if payload is not None:
+        try:
+            return _decode_json(payload)
+        except (ValueError, RecursionError):
+            value = payload
+    try:
+        return json.loads(value.decode("utf-8-sig", errors="replace"), parse_constant=lambda _: None)
+    except (ValueError, RecursionError):
+        hint = "" if payload is None else "; it has a schema ID, so set format: avro or format: protobuf"
+        raise Unreadable(f"the value is not JSON{hint}") from None
+
+
+def _objects(content: Any) -> list[Fields]:  # noqa: ANN401 - whatever a record holds
+    objects = content if isinstance(content, list) else [content]
+    if not all(hasattr(element, "keys") for element in objects):
+        raise Unreadable("the value is neither an object nor an array of objects")
+    return objects

@@ -1,0 +1,123 @@
+"""Reads Protobuf messages without generated classes, and shows them as mappings.
+
+Only the fields that a path names are converted. A field without presence has its default value, such as `false` or 0.
+"""
+
+import base64
+from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC
+from decimal import Decimal
+from functools import cache
+from typing import Any, Final
+
+import confluent_kafka.schema_registry.protobuf  # noqa: F401 - loads the files that registries do not list as references
+from google.protobuf import descriptor_pool, json_format, message_factory
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from google.protobuf.message import DecodeError
+
+from operations.relay.formats import Unreadable
+
+_ROOT: Final = "evidence-source.proto"
+
+_WELL_KNOWN: Final[Mapping[str, Callable[[Any], object]]] = {
+    "google.protobuf.Timestamp": lambda message: message.ToDatetime(UTC),
+    "google.protobuf.Duration": lambda message: message.seconds + message.nanos / 1e9,
+    "google.protobuf.Struct": json_format.MessageToDict,
+    "google.protobuf.Value": json_format.MessageToDict,
+    "confluent.type.Decimal": lambda message: Decimal(int.from_bytes(message.value, signed=True)).scaleb(
+        -message.scale
+    ),
+}
+
+
+class MessageFields(Mapping[str, Any]):
+    """The fields of a message, by the names of its .proto file."""
+
+    def __init__(self, message: Any) -> None:  # noqa: ANN401 - a generated class
+        self._message = message
+
+    def __getitem__(self, name: str) -> object:
+        field = self._message.DESCRIPTOR.fields_by_name[name]
+        if field.has_presence and not self._message.HasField(name):
+            return None
+        value = getattr(self._message, name)
+        if not field.is_repeated:
+            return _converted(field, value)
+        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+            return {str(key): _converted(field.message_type.fields_by_name["value"], value[key]) for key in value}
+        return [_converted(field, element) for element in value]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._message.DESCRIPTOR.fields_by_name)
+
+    def __len__(self) -> int:
+        return len(self._message.DESCRIPTOR.fields)
+
+
+def protobuf_reader(schema: str, imports: Mapping[str, str]) -> Callable[[bytes], MessageFields]:
+    """Return what reads message indexes and a payload. Schemas are serialized file descriptors, in Base64."""
+    pool = descriptor_pool.DescriptorPool()
+    files = {name: _descriptor(name, text) for name, text in {**imports, _ROOT: schema}.items()}
+    _add(pool, _ROOT, files, set())
+
+    @cache
+    def message_class(indexes: tuple[int, ...]) -> Any:  # noqa: ANN401 - a generated class
+        descriptor = pool.FindFileByName(_ROOT).message_types_by_name[files[_ROOT].message_type[indexes[0]].name]
+        for index in indexes[1:]:
+            descriptor = descriptor.nested_types[index]
+        return message_factory.GetMessageClass(descriptor)
+
+    def read(payload: bytes) -> MessageFields:
+        count, start = _varint(payload, 0)
+        indexes = []
+        for _ in range(count):
+            index, start = _varint(payload, start)
+            indexes.append(index)
+        return MessageFields(message_class(tuple(indexes) or (0,)).FromString(payload[start:]))
+
+    return read
+
+
+def _descriptor(name: str, text: str) -> Any:  # noqa: ANN401 - a generated class
+    try:
+        file = FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
+    except (ValueError, DecodeError):
+        raise Unreadable("the registry ignores format=serialized for Protobuf schemas; upgrade it") from None
+    file.name = name
+    return file
+
+
+def _add(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -> None:  # noqa: ANN401 - untyped
+    """Add a file to the pool after its imports."""
+    if name in added:
+        return
+    added.add(name)
+    file = files.get(name)
+    if file is None:
+        file = FileDescriptorProto.FromString(descriptor_pool.Default().FindFileByName(name).serialized_pb)
+    for imported in file.dependency:
+        _add(pool, imported, files, added)
+    pool.Add(file)
+
+
+def _varint(data: bytes, start: int) -> tuple[int, int]:
+    """Return a zigzag varint that is not negative, and where it ends."""
+    number = 0
+    for length, byte in enumerate(data[start : start + 5]):
+        number |= (byte & 0x7F) << 7 * length
+        if byte < 0x80:  # noqa: PLR2004 - the last byte
+            return number >> 1, start + length + 1
+    raise ValueError("not a message index")
+
+
+def _converted(field: Any, value: Any) -> object:  # noqa: ANN401 - untyped
+    if field.enum_type is not None:
+        named = field.enum_type.values_by_number.get(value)
+        return value if named is None else named.name
+    if field.type == field.TYPE_FLOAT:
+        return float(f"{value:.7g}")  # 0.1 has become 0.10000000149
+    if field.message_type is None:
+        return value
+    if field.message_type.file.name == "google/protobuf/wrappers.proto":
+        return MessageFields(value)["value"]
+    return _WELL_KNOWN.get(field.message_type.full_name, MessageFields)(value)

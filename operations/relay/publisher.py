@@ -1,0 +1,176 @@
+"""Publishes the events of source records to our three topics, and a dead letter for each record that gives none."""
+
+import logging
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+from confluent_kafka import KafkaError as Code
+from confluent_kafka import KafkaException, Message, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from contracts.columns import KINDS, Kind
+from contracts.errors import KafkaError, KafkaUnavailable
+from contracts.mapping import Mapped
+from contracts.text import safe
+from operations.relay.sources import Source
+from pipeline.read.relay_progress import relay_dead_letter_topic
+from pipeline.read.topics import TIMEOUT_S, offsets_of
+from pipeline.settings import Settings
+from pipeline.write.producer import POLL_S, RELIABLE
+
+log = logging.getLogger(__name__)
+
+_LARGEST: Final = 900_000  # bytes of an event; brokers accept a million by default
+_LETTER_RETENTION_MS: Final = 30 * 24 * 3_600_000
+_MOST_REASONS: Final = 100  # that are counted by themselves; schema IDs in them come from records
+_SILENCE_POLLS: Final = 100
+
+encode_event: Final = msgspec.json.Encoder().encode
+
+
+class RelayLetter(msgspec.Struct, frozen=True):
+    """A dead letter of the relay: where a record is, and why it was not relayed. It never has the record's content."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+    """The record's own, in ms. It tells the record from one at the same offset of a recreated topic."""
+    reason: str
+
+    @property
+    def position(self) -> str:
+        return f"{self.topic}/{self.partition}/{self.offset}"
+
+
+@dataclass(slots=True)
+class Tally:
+    """What became of the records of one topic."""
+
+    records: int = 0
+    skipped: int = 0
+    """Records that no entry matches."""
+    events: dict[Kind, int] = field(default_factory=lambda: dict.fromkeys(KINDS, 0))
+    dead_letters: Counter[str] = field(default_factory=Counter)
+    """By reason."""
+
+
+class Publisher:
+    """One idempotent producer. Events get the current time as record time: Kafka would expire old ones at once."""
+
+    def __init__(self, settings: Settings, admin: AdminClient, give_up: Callable[[], bool]) -> None:
+        """Create the topic of dead letters if it is missing. Waiting for brokers ends once `give_up()` is true."""
+        self.tallies: dict[str, Tally] = {}
+        self._topics = dict(zip(KINDS, settings.topics, strict=True))
+        self._letter_topic = relay_dead_letter_topic(settings)
+        self._largest = min(settings.max_value_bytes, _LARGEST)
+        self._give_up = give_up
+        self._refusal: str | None = None
+        _create_letter_topic(admin, self._letter_topic)
+        configuration = {
+            **settings.librdkafka(),
+            **RELIABLE,
+            "client.id": "evidence-relay",
+            "linger.ms": 50,
+            "compression.type": "lz4",
+            "message.timeout.ms": 0,
+            "queue.buffering.max.kbytes": 32 * 1024,
+            "delivery.report.only.error": True,
+            "on_delivery": self._note_refusal,
+        }
+        self._producer = Producer(configuration, logger=log)
+        self._producer.poll(0)  # fetches the token of OAUTHBEARER
+
+    def tally(self, topic: str) -> Tally:
+        return self.tallies.setdefault(topic, Tally())
+
+    def relay(self, source: Source, message: Message, tally: Tally) -> Mapped:
+        """Queue what a record gives. Raises RegistryUnavailable before it queues anything."""
+        mapped = source.read(message)
+        problem = mapped.problem
+        for kind, fields in mapped.events:
+            try:
+                value = encode_event(fields)
+            except ValueError:
+                problem = "a mapped text is not valid Unicode"
+                continue
+            if len(value) > self._largest:
+                problem = f"an event has more than {self._largest:,} bytes; map fewer fields"
+                continue
+            self._produce(self._topics[kind], value, fields["unitId"])
+            tally.events[kind] += 1
+
+        tally.records += 1
+        if problem is not None:
+            place = (message.topic(), message.partition(), message.offset())
+            self.refuse(RelayLetter(*place, message.timestamp()[1], problem))
+        elif not mapped.events:
+            tally.skipped += 1
+        return mapped
+
+    def refuse(self, letter: RelayLetter) -> None:
+        """Queue a dead letter, and log the first one for each reason."""
+        reasons = self.tally(letter.topic).dead_letters
+        reason = letter.reason if letter.reason in reasons or len(reasons) < _MOST_REASONS else "other reasons"
+        if reason not in reasons:
+            log.warning("%s is not relayed: %s; further such records are counted", letter.position, safe(letter.reason))
+        reasons[reason] += 1
+        self._produce(self._letter_topic, encode_event(letter), letter.position)
+
+    def flush(self) -> None:
+        """Wait until brokers have everything. Raises KafkaError if they refuse a record, or on giving up."""
+        polls = 0
+        while self._wait():
+            polls += 1
+            if polls == _SILENCE_POLLS:
+                log.warning("no broker accepts the relayed events; waiting")
+
+    def close(self) -> None:
+        self._producer.purge()
+        self._producer.flush(1)
+
+    def _produce(self, topic: str, value: bytes, key: str) -> None:
+        while True:
+            try:
+                self._producer.produce(topic, value, key)
+            except BufferError:
+                self.flush()
+            except KafkaException as error:
+                raise _refused(f"{topic}: {error.args[0].str()}") from None
+            else:
+                return
+
+    def _wait(self) -> int:
+        """Wait briefly, and return the number of records that are not acknowledged."""
+        try:
+            waiting: int = self._producer.flush(POLL_S)
+        except KafkaException as error:
+            raise _refused(error.args[0].str()) from None
+        if self._refusal is not None:
+            raise _refused(self._refusal)
+        if waiting and self._give_up():
+            raise KafkaUnavailable("no broker has accepted the last events; the next relay publishes them again")
+        return waiting
+
+    def _note_refusal(self, error: Code | None, message: Message) -> None:
+        if error is not None and self._refusal is None:
+            self._refusal = f"{message.topic()}: {error.str()}"
+
+
+def _refused(cause: str) -> KafkaError:
+    return KafkaError(f"cannot publish ({cause}); check the topic and the right to write to it, and start again")
+
+
+def _create_letter_topic(admin: AdminClient, name: str) -> None:
+    if offsets_of(admin, [name]):
+        return
+    topic = NewTopic(name, 1, -1, config={"cleanup.policy": "delete", "retention.ms": str(_LETTER_RETENTION_MS)})
+    try:
+        admin.create_topics([topic], request_timeout=TIMEOUT_S)[name].result()
+    except KafkaException as error:
+        if error.args[0].code() != Code.TOPIC_ALREADY_EXISTS:
+            problem = f"cannot create the topic {name} for dead letters: {error.args[0].str()}"
+            raise KafkaError(f"{problem}; ask the administrators of the cluster for it, with one partition") from None

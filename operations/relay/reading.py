@@ -1,0 +1,70 @@
+"""Kafka consumers for source topics. They never write to one, and commit only what the caller says."""
+
+import logging
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from typing import Any, Final
+
+from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
+
+from contracts.errors import KafkaUnavailable
+from pipeline.read.relay_progress import retry_group
+from pipeline.settings import Settings
+
+log = logging.getLogger(__name__)
+
+Place = tuple[str, int]
+"""A topic and a partition."""
+
+BATCH: Final = 500
+WAIT_S: Final = 0.2
+END_OF_PARTITION: Final = KafkaError._PARTITION_EOF  # noqa: SLF001 - its public name
+
+_SILENCE_S: Final = 60.0
+
+
+def new_consumer(settings: Settings, group: str, **more: Any) -> Consumer:  # noqa: ANN401 - settings of librdkafka
+    configuration = {
+        **settings.librdkafka(),
+        "client.id": "evidence-relay",
+        "group.id": group,
+        "enable.auto.commit": False,
+        "enable.auto.offset.store": False,
+        "enable.partition.eof": True,
+        "auto.offset.reset": "earliest",
+        "isolation.level": "read_committed",
+        "queued.min.messages": 20_000,
+        "queued.max.messages.kbytes": 16 * 1024,
+        "fetch.queue.backoff.ms": 20,  # the default of a second would leave the queue empty
+    }
+    return Consumer(configuration | more, logger=log)
+
+
+def read_ranges(settings: Settings, ranges: Mapping[Place, range]) -> Iterator[Message]:
+    """Yield the records at these offsets that still exist, without joining a group. Raises KafkaUnavailable."""
+    left = {place: offsets for place, offsets in ranges.items() if offsets}
+    if not left:
+        return
+    with closing(new_consumer(settings, retry_group(settings))) as consumer:
+        consumer.assign([TopicPartition(*place, offsets.start) for place, offsets in left.items()])
+        silent_at = time.monotonic() + _SILENCE_S
+        trouble = "no answer"
+        while left:
+            for message in consumer.consume(BATCH, WAIT_S):
+                place = (message.topic(), message.partition())
+                error = message.error()
+                if error is not None and error.code() != END_OF_PARTITION:
+                    trouble = error.str()
+                elif place in left:
+                    if error is None and message.offset() in left[place]:
+                        yield message
+                    if error is not None or message.offset() + 1 >= left[place].stop:
+                        del left[place]
+                        consumer.pause([TopicPartition(*place)])
+                    silent_at = time.monotonic() + _SILENCE_S
+            if left and time.monotonic() > silent_at:
+                topic, partition = next(iter(left))
+                raise KafkaUnavailable(
+                    f"cannot read {topic}/{partition} ({trouble}); check the brokers and permissions"
+                )

@@ -1,0 +1,187 @@
+"""Decodes Avro and Protobuf records by the schemas of a Confluent-compatible registry.
+
+Each record is read with the schema that wrote it, so schemas may evolve. fastavro and protobuf are called directly:
+Confluent's deserializers take three times as long, and that for Protobuf needs generated classes.
+A bearer token is set on the private `_rest_client` of Confluent's client.
+"""
+
+import io
+import json
+import logging
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+from uuid import UUID
+
+import fastavro
+from confluent_kafka import Message
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+from confluent_kafka.schema_registry.error import SchemaRegistryError
+
+from contracts.errors import RegistryUnavailable, SettingsError
+from contracts.records import unframed
+from contracts.source_files import Format
+from operations.relay.formats import SCHEMA_HEADER, Unreadable
+from operations.relay.protobuf import protobuf_reader
+from pipeline.settings import Settings
+
+RETRY_S: Final = 2.0
+"""Between requests to a registry that fails."""
+
+_TIMEOUT_S: Final = 5
+_UNKNOWN_S: Final = 60.0  # between requests for a schema that the registry lacks
+_MOST_UNKNOWN: Final = 1_000
+_NOT_FOUND: Final = {40401, 40402, 40403}  # the registry's codes for a subject, a version and a schema
+_FORMATS: Final[Mapping[str, Format]] = {"AVRO": "avro", "PROTOBUF": "protobuf", "JSON": "json"}
+
+Reader = Callable[[bytes], object]
+
+
+class Registry:
+    """The schemas of one registry, each fetched once."""
+
+    def __init__(self, settings: Settings) -> None:
+        """Connect to nothing yet. Raises SettingsError for certificates that cannot be used."""
+        self._url = settings.schema_registry_url
+        try:
+            self._client = SchemaRegistryClient(_configuration(settings))
+        except (OSError, ValueError) as error:
+            raise SettingsError(f"cannot use the registry ({error}); correct EVIDENCE_SCHEMA_REGISTRY_*") from None
+        if settings.schema_registry_password and not settings.schema_registry_username:
+            # The client's own bearer settings require a Confluent Cloud cluster.
+            token = settings.schema_registry_password.get_secret_value()
+            self._client._rest_client.session.headers["Authorization"] = f"Bearer {token}"  # noqa: SLF001
+        for name in ("httpx", "httpx2", "confluent_kafka.schema_registry"):
+            logging.getLogger(name).setLevel(logging.ERROR)
+
+        self._readers: dict[tuple[Format, bytes], Reader] = {}
+        self._unusable: dict[tuple[Format, bytes], tuple[float, str]] = {}
+        """Until when a schema is not asked for again, and why it cannot be used."""
+        self._outage = (0.0, "")
+
+    def decode(self, name: Format, message: Message) -> object:
+        """Return the content of a record. Raises Unreadable or RegistryUnavailable."""
+        schema_id, payload = _split(message)
+        read = self._readers.get((name, schema_id)) or self._load(name, schema_id)
+        try:
+            return read(payload)
+        except Exception as error:  # noqa: BLE001 - many types, whose texts may quote the record
+            raise Unreadable(
+                f"the value does not fit its schema {_shown(schema_id)} ({type(error).__name__})"
+            ) from None
+
+    def format_of(self, message: Message) -> Format:
+        """Return the format of a record's schema. Raises Unreadable or RegistryUnavailable."""
+        return _format(self._schema(_split(message)[0], "protobuf"))
+
+    def _load(self, name: Format, schema_id: bytes) -> Reader:
+        until, why = self._unusable.get((name, schema_id), (0.0, ""))
+        if time.monotonic() < until:
+            raise Unreadable(why)
+        try:
+            reader = self._compile(name, schema_id)
+        except Unreadable as error:
+            if len(self._unusable) >= _MOST_UNKNOWN:
+                self._unusable.clear()
+            self._unusable[name, schema_id] = (time.monotonic() + _UNKNOWN_S, str(error))
+            raise
+        self._readers[name, schema_id] = reader
+        return reader
+
+    def _compile(self, name: Format, schema_id: bytes) -> Reader:
+        schema = self._schema(schema_id, name)
+        if _format(schema) != name:
+            raise Unreadable(f"the schema {_shown(schema_id)} is not {name}; set format: {_format(schema)}")
+        imports = self._imports(schema, name)
+        try:
+            return (_avro_reader if name == "avro" else protobuf_reader)(schema.schema_str, imports)
+        except Unreadable:
+            raise
+        except Exception as error:  # noqa: BLE001 - many types
+            raise Unreadable(f"the schema {_shown(schema_id)} cannot be used: {error}") from None
+
+    def _schema(self, schema_id: bytes, name: Format) -> Schema:
+        what = f"schema {_shown(schema_id)}"
+        if schema_id[0] == 0:
+            return self._ask(what, lambda: self._client.get_schema(int(_shown(schema_id)), fmt=_wire_form(name)))
+        return self._ask(what, lambda: self._client.get_schema_by_guid(_shown(schema_id), fmt=_wire_form(name)))
+
+    def _imports(self, schema: Schema, name: Format) -> dict[str, str]:
+        """Return the texts of all schemas that one refers to, by name, each after those that it needs."""
+        imports: dict[str, str] = {}
+        for reference in schema.references or ():
+            imported = self._version(reference.subject, reference.version, name)
+            imports |= self._imports(imported, name)
+            imports[reference.name] = imported.schema_str
+        return imports
+
+    def _version(self, subject: str, version: int, name: Format) -> Schema:
+        return self._ask(
+            f"version {version} of {subject}",
+            lambda: self._client.get_version(subject, version, deleted=True, fmt=_wire_form(name)).schema,
+        )
+
+    def _ask(self, what: str, request: Callable[[], Schema]) -> Schema:
+        until, why = self._outage
+        if time.monotonic() < until:
+            raise RegistryUnavailable(why)
+        try:
+            return request()
+        except SchemaRegistryError as error:
+            if error.error_code in _NOT_FOUND:
+                raise Unreadable(f"the registry has no {what}") from None
+            cause = f"HTTP status {error.http_status_code}"
+        except Exception as error:  # noqa: BLE001 - those of the HTTP client, and of answers that are not JSON
+            cause = str(error) or type(error).__name__
+        why = (
+            f"the schema registry {self._url} cannot be used ({cause}); start it, or correct EVIDENCE_SCHEMA_REGISTRY_*"
+        )
+        self._outage = (time.monotonic() + RETRY_S, why)
+        raise RegistryUnavailable(why)
+
+
+def _configuration(settings: Settings) -> dict[str, Any]:
+    password = settings.schema_registry_password.get_secret_value() if settings.schema_registry_password else ""
+    key_password = settings.schema_registry_ssl_key_password
+    named = {
+        "url": settings.schema_registry_url,
+        "basic.auth.user.info": settings.schema_registry_username and f"{settings.schema_registry_username}:{password}",
+        "ssl.ca.location": settings.schema_registry_ssl_ca,
+        "ssl.certificate.location": settings.schema_registry_ssl_cert,
+        "ssl.key.location": settings.schema_registry_ssl_key,
+        "ssl.key.password": key_password and key_password.get_secret_value(),
+    }
+    return {name: str(value) for name, value in named.items() if value} | {"timeout": _TIMEOUT_S, "max.retries": 0}
+
+
+def _split(message: Message) -> tuple[bytes, bytes]:
+    """Return the magic byte with the schema's ID, and the rest: Protobuf's message indexes, and the payload."""
+    value = message.value()
+    for name, header in message.headers() or ():
+        if name == SCHEMA_HEADER and header:
+            value = header + value
+    payload = unframed(value)
+    if payload is None or len(value) - len(payload) not in {5, 17}:
+        raise Unreadable("the value has no schema ID; if it is JSON, set format: json")
+    return value[: len(value) - len(payload)], payload
+
+
+def _shown(schema_id: bytes) -> str:
+    return str(int.from_bytes(schema_id[1:])) if schema_id[0] == 0 else str(UUID(bytes=schema_id[1:]))
+
+
+def _format(schema: Schema) -> Format:
+    return _FORMATS.get(schema.schema_type or "AVRO", "json")
+
+
+def _wire_form(name: Format) -> str | None:
+    """Ask for compiled Protobuf descriptors; the text of a .proto file would need a compiler."""
+    return "serialized" if name == "protobuf" else None
+
+
+def _avro_reader(text: str, imports: Mapping[str, str]) -> Reader:
+    named: dict[str, Any] = {}
+    for imported in imports.values():
+        fastavro.parse_schema(json.loads(imported), named)
+    schema = fastavro.parse_schema(json.loads(text), named)
+    return lambda payload: fastavro.schemaless_reader(io.BytesIO(payload), schema, handle_unicode_errors="replace")

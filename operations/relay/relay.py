@@ -1,0 +1,282 @@
+"""The relay's loop: reads its share of the source topics in a consumer group, and commits what brokers have accepted.
+
+After a crash, records since the last commit are published again. Their events have the same IDs and times as before,
+so the join counts each once. Times are in µs, unless their name ends in `_s`.
+"""
+
+import logging
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final, TypeVar
+
+import msgspec
+from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
+
+from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
+from contracts.text import safe
+from contracts.times import to_microseconds
+from operations.relay.formats import Formats
+from operations.relay.publisher import Publisher, Tally
+from operations.relay.reading import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
+from operations.relay.sources import load_sources, no_sources, source_texts
+from pipeline.clock import Clock
+from pipeline.read.relay_progress import RelayMark, committed_offsets, read_mark, relay_group
+from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
+from pipeline.settings import Settings
+
+log = logging.getLogger(__name__)
+
+COMMIT_S: Final = 2.0
+"""Between commits, looks at the source files, and attempts to reach a registry that has failed."""
+
+PATIENCE_S: Final = 60.0
+"""How long `--stop-at-end` waits for the registry."""
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True)
+class SourcePartition:
+    """A partition that this relay owns."""
+
+    next_offset: int
+    through: int
+    """The event time up to which it is relayed; 0 if that is not known yet."""
+    end: int
+    """The offset at which to stop."""
+    tally: Tally
+    is_at_end: bool = False
+    """Whether it has no further record at present."""
+    trouble: str = ""
+    """Why it is paused."""
+
+    def advance(self, event_time: datetime, message: Message) -> None:
+        """Move `through` to an event's time. The record's time limits it, since a producer's clock may be ahead."""
+        self.through = max(self.through, min(to_microseconds(event_time), message.timestamp()[1] * 1000))
+
+
+class Relay:
+    """Relays the sources until it is stopped, or has read to the ends that they had at its start."""
+
+    def __init__(self, settings: Settings, stop: threading.Event, *, stop_at_end: bool = False) -> None:
+        """Read the source files and find the topics; raises an error if one of them is unusable."""
+        self._settings = settings
+        self._stop = stop
+        self._stop_at_end = stop_at_end
+        self._clock = Clock()
+        self._formats = Formats(settings)
+        self._texts = source_texts(settings)
+        self.sources = load_sources(self._texts, settings, self._formats)
+        if not self.sources:
+            raise no_sources(settings)
+
+        topic_offsets(settings)
+        self._admin = await_brokers(settings.librdkafka())
+        self._at_start = offsets_of(self._admin, self.sources)
+        for topic in self.sources.keys() - self._at_start.keys():
+            problem = f"the topic {topic} does not exist; correct {self.sources[topic].file}"
+            if stop_at_end:
+                raise TopicsUnfit(problem)
+            log.warning("%s, or wait for the topic", problem)
+
+        self.publisher = Publisher(settings, self._admin, self._gives_up)
+        self.partitions: dict[Place, SourcePartition] = {}
+        self._is_assigned = False
+        self._stopped_at_s: float | None = None
+        self._outage_since_s: float | None = None
+        self._logged: set[str] = set()
+        session_ms = settings.session_timeout // 1000
+        timeouts = {"session.timeout.ms": session_ms, "heartbeat.interval.ms": min(session_ms // 3, 3_000)}
+        self._consumer = new_consumer(settings, relay_group(settings), **timeouts)
+
+    def run(self, progress: Callable[[int, int], None] = lambda _done, _all: None) -> None:
+        """Relay, and commit at the end. `progress` gets the offsets read and their total, with `stop_at_end`."""
+        with closing(self._consumer), closing(self.publisher):
+            try:
+                self._subscribe()
+                due_s = time.monotonic() + COMMIT_S
+                while not self._stop.is_set() and not self._is_done():
+                    self._relay(self._consumer.consume(BATCH, WAIT_S))
+                    if time.monotonic() >= due_s:
+                        self._commit()
+                        self._resume()
+                        self._reload()
+                        self._report(progress)
+                        due_s = time.monotonic() + COMMIT_S
+                self._commit()
+            finally:
+                self.partitions = {}  # closing must not commit what an error has interrupted
+
+    def _relay(self, messages: Sequence[Message]) -> None:
+        newest: dict[Place, tuple[datetime, Message]] = {}
+        for message in messages:
+            place = (message.topic(), message.partition())
+            partition = self.partitions.get(place)
+            if message.error() is not None:
+                self._note_error(message, partition)
+                continue
+            source = self.sources.get(place[0])
+            if partition is None or source is None or partition.trouble:
+                continue
+            if (offset := message.offset()) >= partition.end:
+                partition.next_offset = max(partition.next_offset, partition.end)
+                continue
+
+            partition.is_at_end = False
+            try:
+                events = self.publisher.relay(source, message, partition.tally).events
+            except RegistryUnavailable as error:
+                self._pause(place, offset, error)
+                continue
+            partition.next_offset = offset + 1
+            if events:
+                newest[place] = (events[-1].fields["timestamp"], message)
+
+        for place, (event_time, message) in newest.items():
+            self.partitions[place].advance(event_time, message)
+
+    def _note_error(self, message: Message, partition: SourcePartition | None) -> None:
+        error = message.error()
+        if error.code() == END_OF_PARTITION:
+            if partition is not None and not partition.trouble:  # it may end with the marker of a transaction
+                partition.next_offset = min(message.offset(), partition.end)
+                partition.is_at_end = message.offset() <= partition.end
+        elif error.fatal() or (self._stop_at_end and "AUTHORIZATION" in error.name()):
+            raise KafkaError(f"cannot read the sources: {error.str()}; check the permissions, and start again")
+        elif error.str() not in self._logged:
+            self._logged.add(error.str())
+            log.warning("cannot read %s: %s", message.topic() or "the sources", error.str())
+
+    def _pause(self, place: Place, offset: int, error: RegistryUnavailable) -> None:
+        """Read a partition again from this offset later; the others continue."""
+        self.partitions[place].trouble = str(error)
+        self._consumer.pause([TopicPartition(*place)])
+        self._consumer.seek(TopicPartition(*place, offset))
+        if self._outage_since_s is None:
+            self._outage_since_s = time.monotonic()
+            log.error("%s; retrying", safe(str(error)))
+        elif self._stop_at_end and time.monotonic() - self._outage_since_s > PATIENCE_S:
+            self._commit()
+            raise error
+
+    def _resume(self) -> None:
+        paused = [place for place, partition in self.partitions.items() if partition.trouble]
+        for place in paused:
+            self.partitions[place].trouble = ""
+            self._consumer.resume([TopicPartition(*place)])
+        if not paused and self._outage_since_s is not None:
+            self._outage_since_s = None
+            log.info("the schema registry answers again")
+
+    def _commit(self) -> None:
+        """Commit offsets and marks, once brokers have all that was read."""
+        now = self._clock.now()
+        self.publisher.flush()
+        offsets = []
+        for place, partition in self.partitions.items():
+            if partition.is_at_end:
+                partition.through = now
+            mark = msgspec.json.encode(RelayMark(partition.through, partition.trouble[:500])).decode()
+            offsets.append(TopicPartition(*place, partition.next_offset, mark))
+        self._send_offsets(offsets)
+
+    def _send_offsets(self, offsets: list[TopicPartition]) -> None:
+        try:
+            if offsets:
+                self._consumer.commit(offsets=offsets, asynchronous=False)
+        except KafkaException as error:
+            log.warning("cannot commit: %s; some records may be published twice, and count once", error.args[0].str())
+
+    def _subscribe(self) -> None:
+        self._consumer.subscribe([*self.sources], on_assign=self._take, on_revoke=self._release, on_lost=self._drop)
+
+    def _take(self, consumer: Consumer, assigned: list[TopicPartition]) -> None:
+        """Continue where the group has committed. Commit at once, so that workers know of new partitions."""
+        commits, topics = self._insist(
+            lambda: (consumer.committed(assigned, TIMEOUT_S), offsets_of(self._admin, {at.topic for at in assigned}))
+        )
+        self.partitions = {}
+        for commit in commits:
+            topic, number = commit.topic, commit.partition
+            first = topics[topic].first.get(number, 0) if topic in topics else 0
+            if 0 <= commit.offset < first:
+                log.error("%s/%d: %d records expired before they were relayed", topic, number, first - commit.offset)
+            end = self._at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
+            through = read_mark(commit.metadata).through
+            tally = self.publisher.tally(topic)
+            self.partitions[topic, number] = SourcePartition(max(commit.offset, first), through, end, tally)
+
+        consumer.assign([TopicPartition(*place, partition.next_offset) for place, partition in self.partitions.items()])
+        consumer.resume(assigned)
+        self._is_assigned = True
+        self._commit()
+        self._send_offsets([*self._removed_sources()])
+        log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))
+
+    def _removed_sources(self) -> Iterable[TopicPartition]:
+        """Yield offsets without a mark for topics that have no source file any more, so that they hold no windows."""
+        for commit in self._insist(lambda: committed_offsets(self._admin, relay_group(self._settings))):
+            if commit.metadata and commit.topic not in self.sources:
+                yield TopicPartition(commit.topic, commit.partition, commit.offset)
+
+    def _release(self, consumer: Consumer, revoked: list[TopicPartition]) -> None:
+        if self.partitions:
+            self._commit()
+        self._drop(consumer, revoked)
+
+    def _drop(self, _consumer: Consumer, _lost: list[TopicPartition]) -> None:
+        self.partitions = {}
+        self._is_assigned = False
+
+    def _insist(self, ask: Callable[[], _T]) -> _T:
+        """Repeat a request until the brokers answer, or the relay is stopped."""
+        while True:
+            try:
+                return ask()
+            except (KafkaException, KafkaUnavailable) as error:
+                if self._stop.wait(1):
+                    raise KafkaUnavailable("the brokers do not answer; see whether they are up") from None
+                log.warning("cannot take over partitions yet: %s", error)
+
+    def _reload(self) -> None:
+        """Use changed source files; the last valid ones stay in use."""
+        if self._stop_at_end:
+            return
+        try:
+            texts = source_texts(self._settings)
+            if str(texts) == str(self._texts):
+                return
+            self._texts = texts
+            sources = load_sources(texts, self._settings, self._formats)
+        except EvidenceError as error:
+            log.error("%s; the last valid source files stay in use", safe(str(error)))  # noqa: TRY400
+            return
+        if not sources:
+            log.error("%s has no source files; the last valid ones stay in use", self._settings.sources)
+            return
+
+        topics, self.sources = self.sources.keys(), sources
+        log.info("the source files have changed")
+        if sources.keys() != topics:
+            self._subscribe()
+
+    def _report(self, progress: Callable[[int, int], None]) -> None:
+        if self._stop_at_end:
+            left = sum(max(partition.end - partition.next_offset, 0) for partition in self.partitions.values())
+            done = sum(tally.records for tally in self.publisher.tallies.values())
+            progress(done, done + left)
+
+    def _is_done(self) -> bool:
+        if not self._stop_at_end or not self._is_assigned:
+            return False
+        return all(partition.next_offset >= partition.end for partition in self.partitions.values())
+
+    def _gives_up(self) -> bool:
+        if self._stop.is_set() and self._stopped_at_s is None:
+            self._stopped_at_s = time.monotonic()
+        return self._stopped_at_s is not None and time.monotonic() - self._stopped_at_s > TIMEOUT_S

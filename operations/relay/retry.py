@@ -1,0 +1,111 @@
+"""Relays records again after a fix, and retires the relay. Running relays need not stop for a retry."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from itertools import islice
+from typing import Final
+
+import msgspec
+from confluent_kafka import KafkaError as Code
+from confluent_kafka import KafkaException, TopicPartition
+
+from contracts.errors import KafkaError
+from operations.relay.formats import Formats
+from operations.relay.publisher import Publisher, RelayLetter
+from operations.relay.reading import Place, new_consumer, read_ranges
+from operations.relay.sources import load_sources, no_sources, source_texts
+from pipeline.read.relay_progress import committed_offsets, relay_dead_letter_topic, relay_group, retry_group
+from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
+from pipeline.settings import Settings
+
+_AT_A_TIME: Final = 200_000  # dead letters in memory
+
+
+class Retry:
+    """Reads records from the source topics again. Events that were published before count once."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self.sources = load_sources(source_texts(settings), settings, Formats(settings))
+        if not self.sources:
+            raise no_sources(settings)
+        topic_offsets(settings)
+        self._admin = await_brokers(settings.librdkafka())
+        self.publisher = Publisher(settings, self._admin, give_up=lambda: False)
+        self.gone = Counter[str]()
+        """Dead letters whose record has expired, or whose topic has no source file, by topic."""
+
+    def dead_letters(self) -> None:
+        """Relay the records of all waiting dead letters. Those that fail again get a new one."""
+        name = relay_dead_letter_topic(self._settings)
+        retried = {commit.partition: commit.offset for commit in committed_offsets(self._admin, self._group)}
+        topic = offsets_of(self._admin, [name]).get(name)
+        ends = topic.end if topic else {}
+        waiting = {(name, number): range(retried.get(number, 0), end) for number, end in ends.items()}
+
+        with closing(self.publisher):
+            letters = self._letters(waiting)
+            while batch := {letter.position: letter for letter in islice(letters, _AT_A_TIME)}:
+                self._relay_letters(batch)
+            self.publisher.flush()
+        self._commit([TopicPartition(name, number, end) for number, end in ends.items()])
+
+    def since(self, record_time: int) -> None:
+        """Relay all records since a time, in µs."""
+        topics = offsets_of(self._admin, self.sources)
+        starts = offsets_since(self._settings, [*topics], record_time) if topics else {}
+        ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
+        with closing(self.publisher):
+            for message in read_ranges(self._settings, ranges):
+                self.publisher.relay(self.sources[message.topic()], message, self.publisher.tally(message.topic()))
+            self.publisher.flush()
+
+    @property
+    def _group(self) -> str:
+        return retry_group(self._settings)
+
+    def _letters(self, waiting: Mapping[Place, range]) -> Iterator[RelayLetter]:
+        for message in read_ranges(self._settings, waiting):
+            try:
+                yield msgspec.json.decode(message.value() or b"", type=RelayLetter)
+            except ValueError:
+                continue  # not written by a relay
+
+    def _relay_letters(self, letters: dict[str, RelayLetter]) -> None:
+        """Relay the records of dead letters, given by position."""
+        topics = offsets_of(self._admin, self.sources)
+        ranges: dict[Place, range] = {}
+        for letter in letters.values():
+            if letter.topic in topics and letter.offset < topics[letter.topic].end.get(letter.partition, 0):
+                place = (letter.topic, letter.partition)
+                known = ranges.get(place, range(letter.offset, letter.offset))
+                ranges[place] = range(min(known.start, letter.offset), max(known.stop, letter.offset + 1))
+
+        for message in read_ranges(self._settings, ranges):
+            position = f"{message.topic()}/{message.partition()}/{message.offset()}"
+            if position in letters and letters[position].timestamp == message.timestamp()[1]:
+                self.publisher.relay(self.sources[message.topic()], message, self.publisher.tally(message.topic()))
+                del letters[position]
+        self.gone.update(letter.topic for letter in letters.values())
+
+    def _commit(self, offsets: list[TopicPartition]) -> None:
+        with closing(new_consumer(self._settings, self._group)) as consumer:
+            try:
+                consumer.poll(0)  # fetches the token of OAUTHBEARER
+                if offsets:
+                    consumer.commit(offsets=offsets, asynchronous=False)
+            except KafkaException as error:
+                problem = f"cannot commit to the group {self._group}: {error.args[0].str()}"
+                raise KafkaError(f"{problem}; the events are published, so only the count stays too high") from None
+
+
+def retire(settings: Settings) -> None:
+    """Delete the relays' consumer group, so that workers no longer wait for them."""
+    group = relay_group(settings)
+    admin = await_brokers(settings.librdkafka())
+    try:
+        admin.delete_consumer_groups([group], request_timeout=TIMEOUT_S)[group].result()
+    except KafkaException as error:
+        if error.args[0].code() != Code.GROUP_ID_NOT_FOUND:
+            raise KafkaError(f"cannot delete the group {group}: {error.args[0].str()}; stop all relays first") from None

@@ -1,0 +1,196 @@
+"""Tries source files on the newest records of their topics, and publishes nothing."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from typing import Any, Final
+
+import msgspec
+from confluent_kafka import Message
+
+from contracts.columns import Kind
+from contracts.dead_letters import Refusal
+from contracts.errors import SettingsError, TopicsUnfit
+from contracts.flags import ContractBook
+from contracts.mapping import ABSENCES, MappedEvent, paths_of
+from contracts.record_paths import Fields, finder, list_paths
+from contracts.records import Record
+from contracts.source_files import EventEntry, Format
+from operations.relay.formats import Formats, Unreadable
+from operations.relay.publisher import encode_event
+from operations.relay.reading import read_ranges
+from operations.relay.sources import Source, load_sources, no_sources, source_texts, with_envelope
+from pipeline.clock import Clock
+from pipeline.decode.judge import RecordJudge
+from pipeline.flag_directory import flag_files
+from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
+from pipeline.settings import Settings
+
+_MOST_PATHS: Final = 300
+_MARKERS: Final = 2  # offsets per record: each may be followed by the marker of its transaction
+
+
+@dataclass(frozen=True, slots=True)
+class TriedEvent:
+    """An event, and what a worker would do with it."""
+
+    kind: Kind
+    event: dict[str, Any]
+    refusal: str | None
+    """Why a worker would refuse it."""
+
+
+@dataclass(frozen=True, slots=True)
+class TriedRecord:
+    """A record. It is skipped if it has neither events nor a problem."""
+
+    position: str
+    events: Sequence[TriedEvent]
+    problem: str | None
+    """Why it would become a dead letter of the relay."""
+
+
+@dataclass(frozen=True, slots=True)
+class FoundPath:
+    """A path that has a value in some records."""
+
+    path: str
+    types: Sequence[str]
+    records: int
+
+
+@dataclass(slots=True)
+class Trial:
+    """What the newest records of one topic give."""
+
+    topic: str
+    file: str | None
+    format: Format = "json"
+    records: list[TriedRecord] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    """Entries and paths that match nothing, and values that are left out."""
+    paths: list[FoundPath] = field(default_factory=list)
+    """Only for a topic without a source file."""
+
+    @property
+    def is_fine(self) -> bool:
+        """Whether nothing would be refused."""
+        return not any(record.problem or any(event.refusal for event in record.events) for record in self.records)
+
+
+def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[Trial]:
+    """Try the newest `count` records of these topics; by default, of all that have a source file."""
+    formats = Formats(settings)
+    sources = load_sources(source_texts(settings), settings, formats)
+    if not sources and not topics:
+        raise no_sources(settings)
+    try:
+        book = flag_files(settings.flags).contracts
+    except SettingsError:
+        book = ContractBook()
+    judge = RecordJudge(book, settings.max_value_bytes, settings.max_future)
+
+    trials = []
+    for topic in topics or sources:
+        messages = _newest(settings, topic, count)
+        source = sources.get(topic)
+        trials.append(_explore(topic, messages, formats) if source is None else _try(topic, messages, source, judge))
+    return trials
+
+
+def _newest(settings: Settings, name: str, count: int) -> list[Message]:
+    admin = await_brokers(settings.librdkafka())
+    topic = offsets_of(admin, [name]).get(name)
+    if topic is None:
+        alike = get_close_matches(name, admin.list_topics(timeout=TIMEOUT_S).topics, n=1)
+        raise TopicsUnfit(
+            f"the topic {name} does not exist; {f'did you mean {alike[0]}?' if alike else 'check its name'}"
+        )
+
+    ranges = {(name, n): range(max(topic.first[n], end - _MARKERS * count), end) for n, end in topic.end.items()}
+    return sorted(read_ranges(settings, ranges), key=lambda message: message.timestamp()[1])[-count:]
+
+
+def _explore(topic: str, messages: Sequence[Message], formats: Formats) -> Trial:
+    """List the paths and their types. Values are never shown: nobody has chosen them yet."""
+    trial = Trial(topic, None)
+    records = []
+    for message in messages:
+        problem = None
+        try:
+            name = formats.detect(message)
+            records += [with_envelope(record, message) for record in formats.decoder(name, topic)(message)]
+            trial.format = name if message.value() else trial.format
+        except Unreadable as error:
+            problem = str(error)
+        trial.records.append(TriedRecord(_position(message), [], problem))
+    trial.paths = _found_paths(records)[:_MOST_PATHS]
+    return trial
+
+
+def _found_paths(records: Sequence[Fields]) -> list[FoundPath]:
+    counts = Counter[str]()
+    types: dict[str, set[str]] = {}
+    for record in records:
+        with suppress(ArithmeticError, ValueError):  # a time that is out of range
+            for path, name in list_paths(record):
+                counts[path] += 1
+                types.setdefault(path, set()).add(name)
+    return [FoundPath(path, sorted(types[path]), counts[path]) for path in sorted(counts)]
+
+
+def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJudge) -> Trial:
+    trial = Trial(topic, source.file, source.definition.format)
+    records = []
+    source.mapping.absent.clear()
+    for message in messages:
+        mapped = source.read(message)
+        try:
+            events = [_judge(event, judge) for event in mapped.events]
+            trial.records.append(TriedRecord(_position(message), events, mapped.problem))
+            records += source.records(message)
+        except UnicodeError:
+            trial.records.append(TriedRecord(_position(message), [], "a mapped text is not valid Unicode"))
+        except (Unreadable, ArithmeticError, ValueError):
+            continue
+
+    known = [found.path for found in _found_paths(records)]
+    for number, entry in enumerate(source.definition.events if records else ()):
+        matching = [*filter(source.mapping.entries[number].matches, records)]
+        trial.warnings += [f"events.{number}{warning}" for warning in _unmatched(entry, records, matching, known)]
+    for (mapped_field, absence), count in source.mapping.absent.items():
+        if absence != "no_value":
+            place = f"events.{mapped_field.entry}.fields.{mapped_field.name}"
+            trial.warnings.append(f"{place}: {mapped_field.paths} {ABSENCES[absence]}, in {count} of the records")
+    return trial
+
+
+def _unmatched(
+    entry: EventEntry, records: Sequence[Fields], matching: Sequence[Fields], known: Sequence[str]
+) -> Iterator[str]:
+    """Yield what matches nothing in an entry. If the entry itself does, its paths are looked for in all records."""
+    if not matching:
+        yield ": matches none of these records"
+    wanted = {f".fields.{name}": paths_of(origin) for name, origin in entry.fields.items()}
+    if not matching:
+        wanted = {f".where.{path}": [path] for path in entry.where} | wanted
+
+    for place, paths in wanted.items():
+        find = finder(paths)
+        if all(find(record) is None for record in matching or records):
+            alike = get_close_matches(paths[0], [path for path in known if path not in paths], n=1, cutoff=0.75)
+            yield f"{place}: {' or '.join(paths)} matches nothing" + (f"; did you mean {alike[0]}?" if alike else "")
+
+
+def _judge(event: MappedEvent, judge: RecordJudge) -> TriedEvent:
+    now = Clock().now()
+    value = encode_event(event.fields)
+    verdict = judge.judge(event.kind, Record(0, now // 1000, 0, event.fields["unitId"].encode(), value), now)
+    refusal = f"{verdict.reason}: {verdict.message}" if isinstance(verdict, Refusal) else None
+    return TriedEvent(event.kind, msgspec.json.decode(value), refusal)
+
+
+def _position(message: Message) -> str:
+    return f"{message.topic()}/{message.partition()}/{message.offset()}"

@@ -1,0 +1,162 @@
+"""How far the relays have come, and the limit that this sets to watermarks. Times are in µs.
+
+Relays commit a `RelayMark` as the metadata of each offset in their consumer group. While records wait in a source
+topic, events after its mark may still come, so no window closes beyond it. That holds for a stopped relay too.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException
+from confluent_kafka import KafkaError as Code
+from confluent_kafka.admin import AdminClient
+
+from contracts.dead_letters import DLQ_SUFFIX
+from contracts.durations import MINUTE
+from contracts.errors import KafkaUnavailable
+from contracts.records import TopicOffsets
+from pipeline.read.topics import TIMEOUT_S, offsets_of
+from pipeline.settings import Settings
+
+BEHIND: Final = 2 * MINUTE
+"""The lag from which a relay counts as behind. One that runs commits every few seconds."""
+
+_NO_RELAY: Final = {Code.GROUP_AUTHORIZATION_FAILED, Code.GROUP_ID_NOT_FOUND, Code._UNSUPPORTED_FEATURE}  # noqa: SLF001
+
+
+class RelayMark(msgspec.Struct, frozen=True):
+    """The state of one source partition."""
+
+    through: int = 0
+    """The event time up to which it is relayed; 0 if that is not known yet."""
+    trouble: str = ""
+    """Why it cannot be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceProgress:
+    """The state of one source topic."""
+
+    topic: str
+    waiting: int
+    """Records that are not relayed yet."""
+    through: int
+    """The event time up to which it is relayed; 0 if that is not known yet."""
+    trouble: str = ""
+
+    def is_behind(self, now: int) -> bool:
+        return now - self.through > BEHIND
+
+
+@dataclass(frozen=True, slots=True)
+class RelayProgress:
+    """The state of all source topics at one time."""
+
+    sources: tuple[SourceProgress, ...]
+    topics: Mapping[str, TopicOffsets]
+    """Our three topics just afterwards: they have all events that the marks cover."""
+
+    @property
+    def through(self) -> int:
+        return min(source.through for source in self.sources)
+
+    def backlog(self, now: int) -> int:
+        """Return the number of records that wait in sources which are behind."""
+        return sum(source.waiting for source in self.sources if source.is_behind(now))
+
+
+class RelayLimit:
+    """Limits the watermark of one partition to the event time up to which it has read all relayed events. Pure."""
+
+    def __init__(self, partition: int, out_of_orderness: int) -> None:
+        self._partition = partition
+        self._out_of_orderness = out_of_orderness
+        self._limit: int | None = None
+        self._unread: RelayProgress | None = None
+        """Applies once the partition has read to its ends. Newer ones wait, or a lagging worker would reach none."""
+
+    def follow(self, progress: RelayProgress | None) -> None:
+        """Use the newest progress; None means that there is no relay."""
+        if progress is None:
+            self._limit = self._unread = None
+        elif self._unread is None:
+            self._unread = progress
+            self._limit = self._limit or 0
+
+    def apply(self, watermark: int | None, saved: int | None, next_offsets: Mapping[str, int]) -> int | None:
+        """Return the limited watermark. It never goes back behind `saved`, that of the last checkpoint."""
+        if self._unread is not None and self._has_read(self._unread, next_offsets):
+            self._limit = self._unread.through - self._out_of_orderness
+            self._unread = None
+        if self._limit is None or watermark is None:
+            return watermark
+        return max(min(watermark, self._limit), saved or 0, 0) or None
+
+    def _has_read(self, progress: RelayProgress, next_offsets: Mapping[str, int]) -> bool:
+        return all(next_offsets[name] >= topic.end.get(self._partition, 0) for name, topic in progress.topics.items())
+
+
+def relay_group(settings: Settings) -> str:
+    return f"{settings.group}-relay"
+
+
+def retry_group(settings: Settings) -> str:
+    """Return the group whose offset says how far the relay's dead letters were retried."""
+    return f"{relay_group(settings)}-retry"
+
+
+def relay_dead_letter_topic(settings: Settings) -> str:
+    return re.sub(r"[^A-Za-z0-9._-]", "_", relay_group(settings)) + DLQ_SUFFIX
+
+
+def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> RelayProgress | None:
+    """Return the progress; None if no relay has run, or this user may not see its group. Raises KafkaError."""
+    commits = [commit for commit in committed_offsets(client, relay_group(settings)) if commit.metadata]
+    topics = offsets_of(client, {commit.topic for commit in commits}) if commits else {}
+
+    sources = []
+    for name, topic in sorted(topics.items()):
+        waiting = 0
+        marks = [RelayMark(now)]
+        for commit in commits:
+            if commit.topic == name and commit.partition in topic.end:
+                unread = topic.end[commit.partition] - max(commit.offset, topic.first[commit.partition])
+                if unread > 0:
+                    waiting += unread
+                    marks.append(read_mark(commit.metadata))
+        trouble = max(mark.trouble for mark in marks)
+        sources.append(SourceProgress(name, waiting, min(mark.through for mark in marks), trouble))
+    return RelayProgress(tuple(sources), offsets_of(client, settings.topics)) if sources else None
+
+
+def count_relay_dead_letters(client: AdminClient, settings: Settings) -> int:
+    """Return how many dead letters of the relay wait for a retry. Raises KafkaError."""
+    name = relay_dead_letter_topic(settings)
+    topic = offsets_of(client, [name]).get(name)
+    if topic is None:
+        return 0
+    retried = {commit.partition: commit.offset for commit in committed_offsets(client, retry_group(settings))}
+    return sum(max(end - max(topic.first[number], retried.get(number, 0)), 0) for number, end in topic.end.items())
+
+
+def committed_offsets(client: AdminClient, group: str) -> list[Any]:
+    """Return a group's offsets as confluent-kafka's `TopicPartition`. Raises KafkaUnavailable."""
+    request = [ConsumerGroupTopicPartitions(group)]
+    try:
+        answer = client.list_consumer_group_offsets(request, request_timeout=TIMEOUT_S)[group].result()
+    except KafkaException as error:
+        if error.args[0].code() in _NO_RELAY:
+            return []
+        problem = f"cannot read the offsets of the group {group}: {error.args[0].str()}"
+        raise KafkaUnavailable(f"{problem}; see whether the brokers are up") from None
+    return [commit for commit in answer.topic_partitions if commit.offset >= 0]
+
+
+def read_mark(metadata: str | None) -> RelayMark:
+    try:
+        return msgspec.json.decode(metadata or "", type=RelayMark)
+    except ValueError:
+        return RelayMark()
