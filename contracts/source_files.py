@@ -35,8 +35,6 @@ REQUIRED: Final[Mapping[Kind, tuple[str, ...]]] = {
 
 ATTRIBUTE: Final = "attributes."
 
-_KEYS: Final = ("topic", "format", "events", "kind", "where", "set", "fields", "from", "map", "otherwise", "times")
-
 
 def _zone(name: str) -> str:
     try:
@@ -130,6 +128,10 @@ class SourceFile(_Block):
         return (self.topic,) if isinstance(self.topic, str) else self.topic
 
 
+_BLOCKS: Final[Mapping[int, type[BaseModel]]] = {1: SourceFile, 3: EventEntry}
+"""By the depth of their fields."""
+
+
 def is_source_file(text: str) -> bool:
     """Return whether a YAML text is meant as a source file, valid or not."""
     keys = {line.partition(":")[0] for line in text.removeprefix("\ufeff").splitlines()}
@@ -182,7 +184,8 @@ def _errors(yaml: YamlFile, invalid: ValidationError) -> list[ContractError]:
     details = sorted(invalid.errors(include_input=False), key=lambda error: error["type"] != "extra_forbidden")
     errors = []
     for detail in details:
-        path, problem = field_problem(detail, _KEYS)
+        block = _BLOCKS.get(len(detail["loc"]), Conversion)
+        path, problem = field_problem(detail, [info.alias or name for name, info in block.model_fields.items()])
         if detail["type"] == "string_pattern_mismatch":
             problem = "is not a topic name; use letters, digits, dots, underscores and hyphens"
         if detail["type"] != "too_short" or len(details) == 1:  # pydantic also reports a list without valid entries

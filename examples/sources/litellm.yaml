@@ -28,6 +28,6 @@ events:
       flagKey: metadata.requester_metadata.flagKey
       variation: metadata.requester_metadata.variation
       cost: response_cost
-      latencyMs: {from: response_time, times: 1000}
+      latencyMs: {from: response_time, times: 1000}  # of a stream: the time to its first token
       inputTokens: prompt_tokens
       outputTokens: completion_tokens

@@ -5,7 +5,8 @@ topic, events after its mark may still come, so no window closes beyond it. That
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -16,9 +17,9 @@ from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import MINUTE
-from contracts.errors import KafkaUnavailable
+from contracts.errors import KafkaError, KafkaUnavailable
 from contracts.records import TopicOffsets
-from pipeline.read.topics import TIMEOUT_S, offsets_of
+from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.settings import Settings
 
 BEHIND: Final = 2 * MINUTE
@@ -97,6 +98,29 @@ class RelayLimit:
 
     def _has_read(self, progress: RelayProgress, next_offsets: Mapping[str, int]) -> bool:
         return all(next_offsets[name] >= topic.end.get(self._partition, 0) for name, topic in progress.topics.items())
+
+
+class RelayWatch:
+    """A worker's view of the relays."""
+
+    def __init__(self, settings: Settings, clock: Callable[[], int]) -> None:
+        """Read the progress once. Raises KafkaUnavailable if no broker answers."""
+        self._settings = settings
+        self._clock = clock
+        self._client = await_brokers(settings.librdkafka())
+        self.progress: RelayProgress | None = None
+        self.refresh()
+
+    def refresh(self) -> RelayProgress | None:
+        """Read the progress again; while the brokers do not answer, the last one stays."""
+        with suppress(KafkaError):
+            self._client.poll(0)  # renews the token of OAUTHBEARER
+            self.progress = read_relay_progress(self._client, self._settings, self._clock())
+        return self.progress
+
+    def backlog(self) -> int:
+        """Return the number of records that wait in sources which are behind."""
+        return self.progress.backlog(self._clock()) if self.progress else 0
 
 
 def relay_group(settings: Settings) -> str:

@@ -1,0 +1,265 @@
+"""The shipped source files, and records of each format as Confluent's serializers write them."""
+
+import base64
+import json
+from decimal import Decimal
+
+import pytest
+from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, header_schema_id_serializer
+from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format, timestamp_pb2, wrappers_pb2
+
+from contracts.errors import RegistryUnavailable, SettingsError
+from contracts.source_files import read_source_file
+from contracts.wire_forms import read_event
+from operations.relay import registry
+from operations.relay.formats import Formats
+from operations.relay.publisher import encode_event
+from operations.relay.sources import Source
+from pipeline.settings import Settings
+from tests.certificates import KEY_PASSWORD, make_certificates
+from tests.operations.relay import records
+from tests.operations.relay.records import (
+    FLAG,
+    PROMPT,
+    avro,
+    call_log,
+    evaluation,
+    message,
+    ticket,
+    ticket_schema,
+    track,
+)
+from tests.operations.relay.registry_server import registry_server
+from tests.pages import ROOT
+
+AT = "2026-06-07T10:15:30Z"
+SOLVED = {
+    "event": "ticket_closed",
+    "eventId": "00000000-0000-0000-0000-000000000001",
+    "unitId": "conv_1",
+    "timestamp": AT,
+    "solved": True,
+    "cost": 2.5,
+    "attributes": {"plan": "pro"},
+}
+
+ACCOUNT_PROTO = """name: "shop/account.proto" package: "shop" syntax: "proto3"
+message_type { name: "Account" field { name: "plan" number: 1 type: TYPE_STRING } }"""
+TICKET_PROTO = """name: "ticket.proto" syntax: "proto3"
+dependency: ["shop/account.proto", "google/protobuf/timestamp.proto", "google/protobuf/wrappers.proto"]
+enum_type { name: "Status" value { name: "escalated" number: 0 } value { name: "solved" number: 1 } }
+message_type { name: "Other" }
+message_type { name: "Events" nested_type { name: "Ticket"
+  field { name: "id" number: 1 type: TYPE_INT64 }
+  field { name: "closed_at" number: 2 type_name: ".google.protobuf.Timestamp" type: TYPE_MESSAGE }
+  field { name: "status" number: 3 type_name: ".Status" type: TYPE_ENUM }
+  field { name: "reopened" number: 4 type: TYPE_BOOL }
+  field { name: "rating" number: 5 type_name: ".google.protobuf.FloatValue" type: TYPE_MESSAGE }
+  field { name: "accounts" number: 6 type_name: ".shop.Account" type: TYPE_MESSAGE label: LABEL_REPEATED }
+} }"""
+PROTOBUF_SOURCE = """topic: t
+format: protobuf
+events:
+  - kind: outcome
+    set: {event: closed}
+    fields:
+      {unitId: id, timestamp: closed_at, status: status, reopened: reopened, rating: rating, plan: accounts.0.plan}
+"""
+
+
+@pytest.fixture
+def server():
+    with registry_server() as running:
+        yield running
+
+
+def source(text, **settings):
+    if "\n" not in text:
+        text = (ROOT / "examples" / "sources" / f"{text}.yaml").read_text()
+    definition, errors = read_source_file(text, "t.yaml")
+    assert errors == []
+    return Source("t.yaml", definition, Formats(Settings(**settings)))
+
+
+def events(of, *record, **more):
+    mapped = of.read(message(*record, **more))
+    assert mapped.problem is None
+    return [json.loads(encode_event(event.fields)) for event in mapped.events]
+
+
+def valid_events(name, record):
+    mapped = source(name).read(message(record))
+    assert PROMPT not in str(mapped)
+    return [read_event(kind, encode_event(fields))[0] for kind, fields in mapped.events]
+
+
+def test_segment():
+    [viewed] = valid_events("segment", track("Experiment Viewed", "m1", experiment_name=FLAG, variation_name="control"))
+    [closed] = valid_events("segment", track("Ticket Closed", "m2", user=None, resolved=True))
+    assert (viewed.event_id, viewed.unit_id, viewed.flag_key, viewed.variation) == ("m1", "user_77", FLAG, "control")
+    assert (closed.unit_id, closed.flag_key, closed.metrics) == ("anonymous_1", None, {"resolved": True})
+    assert valid_events("segment", track("Page Viewed", "m3")) == []
+
+
+def test_go_feature_flag():
+    [exposure] = valid_events("go-feature-flag", evaluation())
+    assert (exposure.unit_id, exposure.variation, exposure.model_route) == ("conv_1", "candidate", None)
+    assert exposure.timestamp == 1780827330 * 10**6
+    assert valid_events("go-feature-flag", evaluation(default=True, variation="SdkDefault")) == []
+    assert valid_events("go-feature-flag", evaluation(key="dark_mode")) == []
+
+
+def test_litellm():
+    exposure, outcome = valid_events("litellm", call_log())
+    assert (exposure.model_route, exposure.failed, exposure.trace_id) == ("support_model_b", False, "trace-1")
+    assert outcome.metrics == {"cost": 0.0141, "latencyMs": 840, "inputTokens": 912, "outputTokens": 188}
+    [failure] = valid_events("litellm", call_log(status="failure", response_cost=0))
+    assert failure.failed
+    assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None)
+
+
+def test_an_array_stands_for_its_elements():
+    ids = [event["eventId"] for event in events(source("go-feature-flag"), [evaluation(), {}, evaluation()])]
+    assert ids == ["t/0/7@1780827330000.0", "t/0/7@1780827330000.2"]
+
+
+def test_key_and_headers_have_paths():
+    text = "topic: t\nevents: [{kind: outcome, fields: {unitId: $key, event: $headers.ce.type}}]"
+    [event] = events(source(text), {}, key=b"u1", headers=[("ce.type", b"closed")])
+    assert (event["unitId"], event["event"]) == ("u1", "closed")
+    assert "no unitId" in source(text).read(message({}, key=b"\0\0\0\1", headers=[("ce.type", b"a")])).problem
+
+
+@pytest.mark.parametrize("prefix", [b"\xef\xbb\xbf", b"\0\0\0\0\7", b""])
+def test_json_as_producers_write_it(prefix):
+    value = json.dumps(call_log(response_cost=float("nan"), messages="\ud83d")).encode()
+    _, outcome = events(source("litellm"), prefix + value)
+    assert outcome["latencyMs"] == 840
+    assert "cost" not in outcome
+
+
+@pytest.mark.parametrize("value", [b"", b'{"messages": "secret', b'"secret"', b'["secret"]', b"\0secret", b"[" * 10**5])
+def test_the_reason_for_an_unreadable_record_does_not_quote_it(value, server):
+    for of in (source("litellm"), source("tickets", schema_registry_url=server.url)):
+        mapped = of.read(message(value))
+        assert mapped.events == []
+        assert "secret" not in mapped.problem
+
+
+def test_a_tombstone_is_skipped(server):
+    assert events(source("litellm"), None) == events(source("tickets", schema_registry_url=server.url), None) == []
+
+
+def test_avro_schemas_may_evolve(server):
+    tickets = source("tickets", schema_registry_url=server.url)
+    cents = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 1}
+    first = avro(server.url, ticket_schema(), ticket())
+    second = avro(
+        server.url, ticket_schema(body=None, cost_cents=cents, new="int"), ticket(cost_cents=Decimal(250), new=1)
+    )
+    requests = server.requests
+    assert [events(tickets, value) for value in (first, second, first)] == [[SOLVED]] * 3
+    assert server.requests == requests + 2
+
+
+def test_avro_schemas_may_refer_to_others(server):
+    with SchemaRegistryClient({"url": server.url}) as client:
+        client.register_schema("account", Schema(json.dumps(records.ACCOUNT), "AVRO"))
+    schema = Schema(ticket_schema("shop.Account"), "AVRO", [SchemaReference("shop.Account", "account", 1)])
+    assert events(source("tickets", schema_registry_url=server.url), avro(server.url, schema, ticket())) == [SOLVED]
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"schema.id.serializer": header_schema_id_serializer}], ids=["prefix", "header"]
+)
+def test_protobuf(server, options):
+    pool = descriptor_pool.DescriptorPool()
+    for known in (timestamp_pb2, wrappers_pb2):
+        pool.AddSerializedFile(known.DESCRIPTOR.serialized_pb)
+    for text in (ACCOUNT_PROTO, TICKET_PROTO):
+        pool.Add(text_format.Parse(text, descriptor_pb2.FileDescriptorProto()))
+    ticket_class = message_factory.GetMessageClass(pool.FindMessageTypeByName("Events.Ticket"))
+    full = ticket_class(
+        id=2**60 + 1, closed_at={"seconds": 1780827390}, status=1, rating={"value": 0.1}, accounts=[{"plan": "pro"}]
+    )
+    tickets = source(PROTOBUF_SOURCE, schema_registry_url=server.url)
+
+    found = []
+    with SchemaRegistryClient({"url": server.url}) as client:
+        for record in (full, ticket_class(id=5)):
+            context = SerializationContext("t", MessageField.VALUE, headers=[])
+            value = ProtobufSerializer(ticket_class, client, options)(record, context)
+            found += events(tickets, value, headers=context.headers)
+            assert (
+                Formats(Settings(schema_registry_url=server.url)).detect(message(value, headers=context.headers))
+                == "protobuf"
+            )
+
+    common = {"event": "closed", "eventId": "t/0/7@1780827330000", "reopened": False}
+    assert found == [
+        common
+        | {
+            "unitId": str(2**60 + 1),
+            "timestamp": "2026-06-07T10:16:30Z",
+            "status": "solved",
+            "rating": 0.1,
+            "plan": "pro",
+        },
+        common | {"unitId": "5", "timestamp": AT, "status": "escalated"},
+    ]
+
+
+def test_a_wrong_format_is_named(server):
+    value = avro(server.url, ticket_schema(), ticket())
+    assert source("litellm").read(message(value)).problem.endswith("set format: avro or format: protobuf")
+    assert (
+        source(PROTOBUF_SOURCE, schema_registry_url=server.url)
+        .read(message(value))
+        .problem.endswith("set format: avro")
+    )
+    with pytest.raises(SettingsError, match=r"t\.yaml needs a schema registry; set EVIDENCE_SCHEMA_REGISTRY_URL"):
+        source("tickets")
+
+
+def test_an_unknown_schema_is_asked_for_once(server):
+    tickets = source("tickets", schema_registry_url=server.url)
+    assert {tickets.read(message(b"\0\0\0\0\x09")).problem for _ in range(5)} == {"the registry has no schema 9"}
+    assert server.requests == 1
+
+
+@pytest.mark.parametrize("status", [401, 404, 503])
+def test_a_failing_registry_makes_no_record_unreadable(server, status, monkeypatch):
+    monkeypatch.setattr(registry, "RETRY_S", 0)
+    tickets = source("tickets", schema_registry_url=server.url)
+    value = avro(server.url, ticket_schema(), ticket())
+    server.status = status
+    with pytest.raises(RegistryUnavailable, match=f"HTTP status {status}"):
+        tickets.read(message(value))
+    server.status = None
+    assert events(tickets, value) == [SOLVED]
+
+
+@pytest.mark.parametrize(
+    ("user", "authorization"), [("key", f"Basic {base64.b64encode(b'key:p@ss:1').decode()}"), (None, "Bearer p@ss:1")]
+)
+def test_authentication_and_tls(server, tmp_path, user, authorization):
+    value = avro(server.url, ticket_schema(), ticket())
+    certificates = make_certificates(tmp_path)
+    with registry_server(certificates) as secured:
+        secured.register("tickets-value", {"schema": ticket_schema()})
+        secured.authorization = authorization
+        with pytest.raises(RegistryUnavailable):
+            source("tickets", schema_registry_url=secured.url).read(message(value))
+        tickets = source(
+            "tickets",
+            schema_registry_url=secured.url,
+            schema_registry_username=user,
+            schema_registry_password="p@ss:1",
+            schema_registry_ssl_ca=certificates.ca,
+            schema_registry_ssl_cert=certificates.client,
+            schema_registry_ssl_key=certificates.client_key,
+            schema_registry_ssl_key_password=KEY_PASSWORD,
+        )
+        assert events(tickets, value) == [SOLVED]

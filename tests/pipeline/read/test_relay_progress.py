@@ -1,0 +1,41 @@
+"""A partition's watermark stays behind what the relays have published, and it has read."""
+
+from contracts.records import TopicOffsets
+from pipeline.read.relay_progress import RelayLimit, RelayProgress, SourceProgress
+
+
+def progress(through, end):
+    sources = (SourceProgress("tickets", 1, through), SourceProgress("logs", 0, 10_000))
+    return RelayProgress(sources, {"outcomes": TopicOffsets("id", 1, {0: 0}, {0: end})})
+
+
+def test_there_is_no_limit_without_a_relay():
+    limit = RelayLimit(0, 10)
+    limit.follow(progress(100, 0))
+    limit.follow(None)
+    assert limit.apply(900, None, {"outcomes": 0}) == 900
+
+
+def test_the_slowest_source_limits_the_watermark():
+    limit = RelayLimit(0, 10)
+    limit.follow(progress(100, 5))
+    assert limit.apply(900, None, {"outcomes": 5}) == 90
+    assert limit.apply(50, None, {"outcomes": 5}) == 50
+
+
+def test_progress_counts_once_its_events_are_read():
+    limit = RelayLimit(0, 10)
+    limit.follow(progress(100, 5))
+    assert limit.apply(900, None, {"outcomes": 4}) is None
+
+    limit.follow(progress(200, 9))  # a worker that is always a little behind still advances
+    assert limit.apply(900, None, {"outcomes": 6}) == 90
+    limit.follow(progress(300, 12))
+    assert limit.apply(900, 90, {"outcomes": 11}) == 90
+    assert limit.apply(900, 90, {"outcomes": 12}) == 290
+
+
+def test_the_watermark_does_not_reverse():
+    limit = RelayLimit(0, 10)
+    limit.follow(progress(0, 0))
+    assert limit.apply(900, 500, {"outcomes": 0}) == 500
