@@ -7,6 +7,7 @@ write in its place. They leave out seconds that are 0, or write a comma for the 
 
 import re
 from datetime import UTC, date, datetime, timedelta
+from functools import lru_cache
 from typing import Final, Literal
 
 import numpy as np
@@ -31,6 +32,13 @@ _TIME: Final = re.compile(
     r" ?(?:[Zz]|[Uu][Tt][Cc]|([+-])([01][0-9]|2[0-3])(?::?([0-5][0-9]))?)(?:\[[^\[\]]*\])?"
 )
 
+_USUAL: Final = (
+    r"^2[01][0-9]{2}-((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)[T ]"
+    r"([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]([01][0-9]|2[0-3])(:?[0-5][0-9])?)\z"
+)
+"""Times that Arrow is sure to read, so that no other text of a column makes it fail; February 29 is not among them."""
+
+_NANOSECONDS: Final = pa.timestamp("ns", tz="UTC")
 _SHORTEST_UTC: Final = len("2026-06-07T10:15:30Z")
 _SHORTEST_OFFSET: Final = len("2026-06-07T10:15:30+00:00")
 _OFFSET_SIGN, _OFFSET_COLON = 6, 3  # places of `+` and `:` in `+05:30`, counted from the end
@@ -57,24 +65,20 @@ def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArr
     """
     if (whole := _cast(texts)) is not None:
         return whole, np.ones(len(texts), dtype=np.bool_)
-    # Arrow reads upper case, points, up to six digits, and offsets with a colon.
-    plain = pc.ascii_upper(texts)
-    plain = pc.replace_substring_regex(plain, r"[.,]([0-9]{1,6})[0-9]*", r".\1")
-    plain = pc.replace_substring_regex(plain, r" ?([+-][0-9]{2}):?([0-9]{2})$", r"\1:\2")
-    shaped = pc.match_substring_regex(plain, r"^[0-9-]{10}[T ][0-9:]{8}(\.[0-9]{1,6})?(Z|[+-][0-9]{2}:[0-9]{2})\z")
-    accepted = np.asarray(shaped.to_numpy(zero_copy_only=False), dtype=np.bool_)
+
     times = np.zeros(len(texts), dtype=np.int64)
-    if (rest := _cast(plain.filter(shaped))) is not None:
-        times[accepted] = rest
-        others = ~accepted
-    else:  # some look like a time and are none, such as February 30
-        others = np.ones(len(texts), dtype=np.bool_)
-    for row in np.flatnonzero(others):
+    is_usual = pc.match_substring_regex(texts, _USUAL)
+    accepted = np.array(is_usual, dtype=np.bool_)
+    usual = pc.cast(texts.filter(is_usual), _NANOSECONDS).view(pa.int64()).to_numpy()
+    times[accepted] = usual // 1_000
+
+    others = np.flatnonzero(~accepted)
+    for row, text in zip(others.tolist(), texts.take(others).to_pylist(), strict=True):
         try:
-            times[row] = parse_time(texts[row].as_py())
-            accepted[row] = True
+            times[row] = parse_time(text)
         except ValueError:
-            accepted[row] = False
+            continue
+        accepted[row] = True
     return times, accepted
 
 
@@ -83,9 +87,11 @@ def epoch_time(number: float) -> int | None:
 
     The unit is known by the size, for times from 2000 to 2100. Returns None for all others.
     """
-    for factor in (1_000_000, 1_000, 1, 0.001):
+    for factor in (1_000_000, 1_000, 1):
         if EARLIEST <= number * factor < _YEAR_2100:
             return round(number * factor)
+    if EARLIEST * 1_000 <= number < _YEAR_2100 * 1_000:
+        return round(number * 0.001)
     return None
 
 
@@ -110,7 +116,16 @@ def to_microseconds(time: datetime) -> int:
 
 def format_time(microseconds: int, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
     """Return the time as RFC 3339 in UTC, truncated; times before 1970 and after 9999 become the nearest within."""
-    return to_datetime(microseconds).isoformat(timespec=timespec).replace("+00:00", "Z")
+    seconds, fraction = divmod(max(0, min(microseconds, LATEST)), 1_000_000)
+    if timespec == "milliseconds":
+        return f"{_format_seconds(seconds)}.{fraction // 1_000:03}Z"
+    return f"{_format_seconds(seconds)}.{fraction:06}Z"
+
+
+@lru_cache(maxsize=128)
+def _format_seconds(seconds: int) -> str:
+    """Return date and time without a zone. Successive events mostly have the same, and it takes 2 µs."""
+    return (_EPOCH + timedelta(seconds=seconds)).isoformat().removesuffix("+00:00")
 
 
 def _cast(texts: pa.StringArray) -> npt.NDArray[np.int64] | None:

@@ -10,7 +10,9 @@ the reason are ignored instead, and named as odd.
 
 import math
 import re
+import sys
 from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
 from typing import Any, Final, NamedTuple
 
 from pydantic_core import from_json
@@ -26,9 +28,12 @@ Standardizer = Callable[[Json], Json]
 
 _LONGEST_REASON: Final = 1024  # characters
 _LARGEST: Final = 10**NAME_LENGTH
+_GREATEST: Final = sys.float_info.max
+_NUMBER_TYPES: Final = (bool, int, float)
 _EXACT: Final = 2**53  # doubles skip whole numbers beyond it
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+_YES_OR_NO: Final = {"": None, "1": True, "0": False, **_BOOLEANS}
 
 
 class OddField(NamedTuple):
@@ -36,6 +41,12 @@ class OddField(NamedTuple):
 
     name: str  # as the record has it; `attributes.plan` for a part of one
     why: str
+
+
+FieldReader = Callable[[Json, list[OddField]], Json]
+"""Does what a `Standardizer` does, and adds what it ignores to the odd fields."""
+
+NO_FALLBACK: Final = OddField("fallbackUsed", "left out, read as false")
 
 
 def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
@@ -55,47 +66,65 @@ def standardized(kind: Kind, given: Mapping[str, Json]) -> tuple[dict[str, Json]
 
     A valid event stays as it is. What cannot be read and must not be ignored stays too, for the model to refuse.
     """
-    forms, fields, odd = _FORMS[kind], dict[str, Json](), list[OddField]()
-    others = {}
-    for name, value in given.items():
-        if name in forms:
-            fields[name] = forms[name](value)
-        else:
-            others[name] = value
-    if others and not (kind == "outcome" and any(_is_other(given, other) for other in _OTHERS)):
-        others = _others(kind, fields, others, odd)
-    for name, part in _DESCRIPTIONS.items():
-        if fields.get(name) is not None:
-            fields[name] = part(fields[name], odd)
-    if kind == "exposure" and fields.get("fallbackUsed") is None:
-        fields["fallbackUsed"] = False
-        odd.append(OddField("fallbackUsed", "left out, read as false"))
-    return fields | others, tuple(odd)
+    readers = FIELD_READERS[kind]
+    odd: list[OddField] = []
+    fields = {name: readers[name](value, odd) for name, value in given.items() if name in readers}
+    others = {name: value for name, value in given.items() if name not in readers}
+    if is_other_kind(kind, given):
+        return fields | others, tuple(odd)
 
-
-def _others(kind: Kind, fields: dict[str, Json], others: Mapping[str, Json], odd: list[OddField]) -> dict[str, Json]:
-    """Return the metrics among fields that are not the contract's; enter those of another spelling into `fields`."""
     metrics = {}
     for name, value in others.items():
-        is_number = isinstance(value, bool | int | float)
-        likely = None if kind == "outcome" and is_number else _NAMES[kind].get(_letters(name))
-        if likely is not None and fields.get(likely) is None:
-            fields[likely] = _FORMS[kind][likely](value)
-        elif kind != "outcome":
-            odd.append(OddField(name, f"no field of {kind}s"))
-        elif value is not None and value != "":
-            number = _number(value)
-            if isinstance(number, bool | float) and math.isfinite(number) and 0 < len(name) <= NAME_LENGTH:
-                metrics[name] = number
-            else:
-                odd.append(OddField(name, "no number or boolean, so no metric"))
-    return metrics
+        meant = field_meant(kind, name, value)
+        if meant is not None and fields.get(meant) is None:
+            fields[meant] = readers[meant](value, odd)
+        elif (number := read_other(kind, name, value, odd)) is not None:
+            metrics[name] = number
+    if kind == "exposure" and fields.get("fallbackUsed") is None:
+        fields["fallbackUsed"] = False
+        odd.append(NO_FALLBACK)
+    return fields | metrics, tuple(odd)
 
 
-def _is_other(given: Mapping[str, Json], kind: Kind) -> bool:
-    """Return whether an outcome is really an event of this kind, in the wrong topic: it has no metric of its own."""
-    return _OTHERS[kind] <= given.keys() and all(
-        name in _FORMS[kind] for name, value in given.items() if isinstance(value, bool | int | float)
+def field_meant(kind: Kind, name: str, value: Json) -> str | None:
+    """Return the contract's field of which a name is another spelling. A number in an outcome is always a metric."""
+    if kind == "outcome" and isinstance(value, _NUMBER_TYPES):
+        return None
+    return _NAMES[kind].get(_letters(name))
+
+
+def read_other(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
+    """Return the value of a field that is not the contract's, if it is a metric; otherwise add it to the odd fields."""
+    if kind != "outcome":
+        odd.append(OddField(name, f"no field of {kind}s"))
+        return None
+    if value is None or value == "":
+        return None
+    number = _number(value)
+    if isinstance(number, _NUMBER_TYPES) and abs(number) <= _GREATEST and 0 < len(name) <= NAME_LENGTH:
+        return number
+    odd.append(OddField(name, "no number or boolean, so no metric"))
+    return None
+
+
+def unix_time(value: Json) -> int | None:
+    """Return the time since 1970 that a number stands for, or digits in a text, in µs; None for other values."""
+    if isinstance(value, str):
+        return epoch_time(float(value)) if _NUMBER.fullmatch(value) else None
+    return epoch_time(value) if type(value) in {int, float} else None
+
+
+def resembled(kind: Kind, names: AbstractSet[str]) -> set[str]:
+    """Return the fields of the other kinds of event that an outcome with these names resembles."""
+    others = [other for other, required in _OTHERS.items() if kind == "outcome" and required <= names]
+    return {name for other in others for name in FIELD_READERS[other]}
+
+
+def is_other_kind(kind: Kind, given: Mapping[str, Json]) -> bool:
+    """Return whether an outcome is really another kind of event, in the wrong topic: it has no metric of its own."""
+    numbers = {name for name, value in given.items() if isinstance(value, _NUMBER_TYPES)}
+    return kind == "outcome" and any(
+        required <= given.keys() and numbers <= FIELD_READERS[other].keys() for other, required in _OTHERS.items()
     )
 
 
@@ -131,7 +160,7 @@ def _boolean(value: Json) -> Json:
     """Read `"true"`, `"no"`, 1 and so on."""
     if isinstance(value, str):
         text = value.strip().lower()
-        return {"": None, "1": True, "0": False, **_BOOLEANS}.get(text, value)
+        return _YES_OR_NO.get(text, value)
     return bool(value) if isinstance(value, int | float) and value in {0, 1} else value
 
 
@@ -139,7 +168,10 @@ def _number(value: Json) -> Json:
     """Read a text that holds a number or a boolean; return a number as a double."""
     if isinstance(value, str):
         text = value.strip()
-        return float(text) if _NUMBER.fullmatch(text) else _BOOLEANS.get(text.lower(), value)
+        if _NUMBER.fullmatch(text) is None:
+            return _BOOLEANS.get(text.lower(), value)
+        number = float(text)
+        return number if math.isfinite(number) else value
     if isinstance(value, int) and not isinstance(value, bool):
         try:
             return float(value)
@@ -154,17 +186,9 @@ def _severity(value: Json) -> Json:
 
 
 def _time(value: Json) -> Json:
-    """Read the time since 1970 as a number, or as digits in a text."""
-    number = value
-    if isinstance(value, str):
-        if value in UNSET:
-            return None
-        if not _NUMBER.fullmatch(value):
-            return value
-        number = float(value)
-    if isinstance(number, bool) or not isinstance(number, int | float):
-        return value
-    time = epoch_time(number)
+    if isinstance(value, str) and value in UNSET:
+        return None
+    time = unix_time(value)
     return value if time is None else format_time(time, "microseconds")
 
 
@@ -173,12 +197,16 @@ def _time(value: Json) -> Json:
 
 def _attributes(value: Json, odd: list[OddField]) -> dict[str, str] | None:
     if not isinstance(value, dict):
-        if value not in ("", []):  # PHP writes an empty object as a list
+        if value not in (None, "", []):  # PHP writes an empty object as a list
             odd.append(OddField("attributes", "no object"))
         return None
-    texts = {name: _text(each) for name, each in value.items() if each is not None}
-    kept = {name: text for name, text in texts.items() if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH}
-    odd += [OddField(f"attributes.{name}", "no text") for name in texts if name not in kept]
+    kept = {}
+    for name, each in value.items():
+        text = each if isinstance(each, str) else _text(each)
+        if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH:
+            kept[name] = text
+        elif text is not None:
+            odd.append(OddField(f"attributes.{name}", "no text"))
     return kept
 
 
@@ -199,7 +227,7 @@ def _cancelled(value: Json, odd: list[OddField]) -> bool | None:
     return None
 
 
-def _up_to(most: int, name: str) -> Callable[[Json, list[OddField]], str | None]:
+def _up_to(most: int, name: str) -> FieldReader:
     """Return what reads a text of so many characters."""
 
     def read(value: Json, odd: list[OddField]) -> str | None:
@@ -212,34 +240,37 @@ def _up_to(most: int, name: str) -> Callable[[Json, list[OddField]], str | None]
     return read
 
 
-_DESCRIPTIONS: Final[Mapping[str, Callable[[Json, list[OddField]], Json]]] = {
+def _whole(form: Standardizer) -> FieldReader:
+    """Return the reader of a field of which nothing may be ignored."""
+    return lambda value, _odd: form(value)
+
+
+_OWN_READERS: Final[Mapping[str, FieldReader]] = {
+    "fallbackUsed": _whole(_boolean),
+    "failed": _whole(_boolean),
+    "confirmed": _whole(_boolean),
+    "value": _whole(_number),
+    "severity": _whole(_severity),
+    "timestamp": _whole(_time),
     "attributes": _attributes,
     "segments": _segments,
     "cancelled": _cancelled,
     "reason": _up_to(_LONGEST_REASON, "reason"),
     "traceId": _up_to(NAME_LENGTH, "traceId"),
 }
-_OWN_FORMS: Final[Mapping[str, Standardizer]] = {
-    "fallbackUsed": _boolean,
-    "failed": _boolean,
-    "confirmed": _boolean,
-    "value": _number,
-    "severity": _severity,
-    "timestamp": _time,
-    **dict.fromkeys(_DESCRIPTIONS, lambda value: value),
-}
-_FORMS: Final[Mapping[Kind, Mapping[str, Standardizer]]] = {
+FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {
-        str(info.alias): _OWN_FORMS.get(str(info.alias), _text if info.is_required() else _optional_text)
+        str(info.alias): _OWN_READERS.get(str(info.alias), _whole(_text if info.is_required() else _optional_text))
         for info in model.model_fields.values()
     }
     for kind, model in MODELS.items()
 }
+"""The contract's fields, by their names in JSON."""
 _OTHERS: Final[Mapping[Kind, frozenset[str]]] = {
     "exposure": frozenset({"assignmentUnit", "modelRoute", "promptVersion", "retrievalProfile"}),
     "guardrail": frozenset({"guardrail", "value", "severity"}),
 }
 """Fields that only events of these kinds must have."""
 _NAMES: Final[Mapping[Kind, Mapping[str, str]]] = {
-    kind: {_letters(name): name for name in forms} for kind, forms in _FORMS.items()
+    kind: {_letters(name): name for name in readers} for kind, readers in FIELD_READERS.items()
 }

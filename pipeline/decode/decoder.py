@@ -1,18 +1,17 @@
 """Kafka records to columns of valid events, and refusals for the rest.
 
 A whole batch is read at once: texts become structs, then times and names are checked column by column. A record that
-needs more is read alone: one in an envelope, with a name that was never seen before, or without a valid event.
-`RecordJudge` says why a record is refused.
+needs more is read alone: one in an envelope or another spelling, with a name that was never seen before, or without a
+valid event. `RecordJudge` says why a record is refused.
 """
 
 from codecs import BOM_UTF8
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from itertools import chain
 from operator import attrgetter
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -26,16 +25,17 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.records import Headers, Record, unframed
 from contracts.times import EARLIEST, LATEST, UNSET, parse_times
-from contracts.wire_forms import OddField, standardized
-from pipeline.decode.envelopes import Opened, in_headers, open_envelope
+from contracts.wire_forms import OddField, unix_time
+from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
 from pipeline.decode.event_batch import EventRows, NameCombinations, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.judge import APPENDED, RecordJudge, copied_time
+from pipeline.decode.spellings import Spellings
 
 _VALUE, _HEADERS = attrgetter("value"), attrgetter("headers")
 _TIMESTAMP, _TIMESTAMP_TYPE = attrgetter("timestamp"), attrgetter("timestamp_type")
 
-_UNSET: Final = pa.array([*UNSET], pa.string())
+_NO_TIME: Final = np.iinfo(np.int64).min
 _NO_MAGIC_BYTE: Final = pa.scalar(b"\2", pa.binary())  # a value with a schema ID begins with 0 or 1
 
 
@@ -55,11 +55,13 @@ class Decoded(NamedTuple):
     def count_odd(self) -> Counter[tuple[str, str, str]]:
         """Count the odd fields by flag key, event and name."""
         counts = Counter[tuple[str, str, str]]()
-        for events in (self.events, self.unit_events) if self.odd else ():
-            chosen = events.filter(pc.is_in(events["offset"], pa.array([*self.odd], pa.int64())))
-            names = (chosen[name].to_pylist() for name in ("flag_key", "event", "offset"))
-            for flag, event, offset in zip(*names, strict=True):
-                counts.update((flag, event, each.name) for each in self.odd[offset])
+        for events in (self.events, self.unit_events) if any(self.odd.values()) else ():
+            flags, names = events["flag_key"], events["event"]
+            odd = map(self.odd.get, events["offset"].to_numpy().tolist())
+            alike = Counter(zip(flags.indices.to_numpy().tolist(), names.indices.to_numpy().tolist(), odd, strict=True))
+            for (flag, name, fields), count in alike.items():
+                for field in fields or ():
+                    counts[flags.dictionary[flag].as_py(), names.dictionary[name].as_py(), field.name] += count
         return counts
 
 
@@ -72,6 +74,7 @@ class Decoder:
         self._judge = RecordJudge(book, max_value_bytes, max_future_us)
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
+        self._spellings = {kind: Spellings(kind, reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
 
     def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> Decoded:
@@ -141,6 +144,7 @@ class Decoder:
         A refused record has a blank event. A record without a text is read alone.
         """
         reader = self._readers[kind]
+        spellings = self._spellings[kind]
         known = reader.blank
         refused: dict[int, Refusal] = {}
         odd: dict[int, tuple[OddField, ...]] = {}
@@ -152,8 +156,9 @@ class Decoder:
                 structs.extend(map(reader.decode, rest))
             except Exception:  # noqa: BLE001 - several types, which all mean: read this record alone
                 row = len(structs)
-                read, fields = self._read_alone(kind, records[row], now_us)
-                if isinstance(read, Refusal):
+                text = texts[row]
+                read, fields = (text and spellings.read(text)) or self._read_alone(kind, records[row], now_us)
+                if type(read) is Refusal:
                     refused[row], read = read, reader.blank
                 elif fields is not None:
                     odd[row] = fields
@@ -165,25 +170,38 @@ class Decoder:
     def _read_alone(
         self, kind: Kind, record: Record, now_us: int
     ) -> tuple[Struct | Refusal, tuple[OddField, ...] | None]:
-        """Read a record in an envelope or in another form, or one that only the model can judge; learn its names.
+        """Read a record in an envelope, or one that only the model can judge; learn its names and its spelling.
 
         Return the event or the refusal, and the odd fields of an event in another form.
         """
-        reader, value = self._readers[kind], record.value or b""
-        if len(value) <= self._judge.max_value_bytes:
-            with suppress(Exception):  # any type, which means: let the model judge
-                envelope = open_envelope(kind, value, record.headers, self.book)
-                if envelope is not None:
-                    with suppress(Exception):
-                        return _filled(reader.decode(envelope.text), envelope), () if value[:3] == BOM_UTF8 else None
-                envelope = envelope or Opened(value)
-                fields, odd = standardized(kind, from_json(envelope.text))
-                return _filled(reader.convert(fields), envelope), odd
+        try:
+            if (read := self._read_envelope(kind, record)) is not None:
+                return read
+        except Exception:  # noqa: BLE001, S110 - any type, which means: let the model judge
+            pass
         verdict = self._judge.judge(kind, record, now_us)
         if isinstance(verdict, Refusal):
             return verdict, None
+
+        reader = self._readers[kind]
         reader.learn(verdict.event)
+        given = from_json(verdict.envelope.text)
+        self._spellings[kind].learn(None if SPEC_VERSION in given else given)  # it would read envelopes as events
         return _filled(reader.struct_of(verdict.event), verdict.envelope), verdict.odd
+
+    def _read_envelope(self, kind: Kind, record: Record) -> tuple[Struct, tuple[OddField, ...] | None] | None:
+        """Read an envelope whose event has known names and a known spelling; return None or raise for other records."""
+        value = record.value
+        if value is None or len(value) > self._judge.max_value_bytes:
+            return None
+        envelope = open_envelope(kind, value, record.headers, self.book)
+        if envelope is None:
+            return None
+        try:
+            return _filled(self._readers[kind].decode(envelope.text), envelope), () if value[:3] == BOM_UTF8 else None
+        except ValueError:
+            spelled = self._spellings[kind].read(envelope.text)
+        return spelled and (_filled(spelled[0], envelope), spelled[1])
 
     def _refusal(self, kind: Kind, record: Record, now_us: int) -> Refusal:
         verdict = self._judge.judge(kind, record, now_us)
@@ -199,16 +217,13 @@ class Decoder:
         milliseconds = np.fromiter(map(_TIMESTAMP, records), np.int64, count)
         event_times = np.clip(milliseconds, 0, LATEST // 1000 + 1) * 1000
         record_times = np.minimum(event_times, LATEST // 1000 * 1000)  # as `contracts.times.record_time` does
-        stamps = pa.array([struct.timestamp for struct in structs], pa.string())
-        given, _ = parse_times(stamps.drop_null())
-        if (given < EARLIEST).any():
-            stamps = pc.if_else(pc.is_in(stamps, _UNSET), None, stamps)
-            given, _ = parse_times(stamps.drop_null())
-        if stamps.null_count:
+        given = _stated_times([struct.timestamp for struct in structs])
+        is_given = given != _NO_TIME
+        if not is_given.all():
             for row, each in enumerate(headers):
                 if each and (copied := copied_time(each)) is not None:
                     event_times[row] = copied
-        event_times[stamps.is_valid().to_numpy(zero_copy_only=False)] = given
+        event_times[is_given] = given[is_given]
         wrong = event_times < EARLIEST
         # In a usual batch, no event is ahead of either clock; only otherwise it matters which clock counts.
         if (event_times > np.minimum(record_times, now_us) + self._judge.max_future_us).any():
@@ -218,10 +233,29 @@ class Decoder:
         return record_times, event_times, wrong
 
 
+def _stated_times(stamps: Sequence[str | int | None]) -> npt.NDArray[np.int64]:
+    """Return times that are texts or µs as µs: `_NO_TIME` for an absent one, and 0 for a text that is no time."""
+    times = np.full(len(stamps), _NO_TIME)
+    if int in set(map(type, stamps)):
+        times[:] = [stamp if type(stamp) is int else _NO_TIME for stamp in stamps]
+        stamps = [None if type(stamp) is int else stamp for stamp in stamps]
+
+    texts = pa.array(stamps, pa.string())
+    is_text = np.array(texts.is_valid(), np.bool_)
+    times[is_text], _ = parse_times(texts.drop_null())
+    for row in np.flatnonzero(is_text & (times < EARLIEST)).tolist():
+        text = cast("str", stamps[row])
+        times[row] = _NO_TIME if text in UNSET else unix_time(text) or 0
+    return times
+
+
 def _filled(event: Struct, envelope: Opened) -> Struct:
     """Return the event with ID and time of its envelope, if it has none itself."""
     event.event_id = event.event_id or envelope.event_id
-    event.timestamp = envelope.time if event.timestamp is None or event.timestamp in UNSET else event.timestamp
+    if event.timestamp is None or event.timestamp in UNSET:
+        # Only an event's own time may be unset or Unix time. 0 is too early, and so is refused.
+        is_allowed = envelope.time is None or (":" in envelope.time and envelope.time not in UNSET)
+        event.timestamp = envelope.time if is_allowed else 0
     return event
 
 

@@ -16,8 +16,9 @@ A byte order mark before the value is skipped.
 import hashlib
 from base64 import b64decode
 from codecs import BOM_UTF8
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -76,15 +77,20 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
 
 # CloudEvents
 
+SPEC_VERSION: Final = "specversion"
+"""The attribute by which a structured CloudEvent is recognised without a header."""
+
 _MARK: Final = "ce_specversion"
 _CONTENT_TYPE: Final = "content-type"
 _MEDIA: Final = "application/cloudevents"
-_ATTRIBUTES: Final = ("specversion", "id", "source", "type")
+_ATTRIBUTES: Final = (SPEC_VERSION, "id", "source", "type")
+_HEADERS: Final = tuple(f"ce_{name}" for name in (*_ATTRIBUTES, "time"))
+_required: Final = attrgetter(*_ATTRIBUTES)
 _LONGEST_ID: Final = 256  # characters of an event ID
 
 
 class _Envelope(msgspec.Struct):
-    """The value in structured mode. Other attributes are not read."""
+    """The value in structured mode, or the headers in binary mode. Other attributes are not read."""
 
     specversion: Any = None
     id: Any = None
@@ -115,7 +121,9 @@ def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
         by_name = dict(headers)
         media = _media_type(by_name.get(_CONTENT_TYPE) or b"")
         if not media.startswith(_MEDIA):
-            return Opened(text, *_identity({name: _text(by_name.get(f"ce_{name}")) for name in (*_ATTRIBUTES, "time")}))
+            attributes: Iterable[Any] = map(_text, map(by_name.get, _HEADERS))
+            binary = _Envelope(*attributes)
+            return Opened(text, _event_id(binary), _time(binary))
         if media != f"{_MEDIA}+json":
             remedy = f"Input should be one event as {_MEDIA}+json; publish a record for each event"
             raise broken("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
@@ -126,9 +134,10 @@ def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
             )
     else:
         envelope = _envelope(text) if b'"specversion"' in text else None
-        if envelope is None or not all(isinstance(getattr(envelope, name), str) for name in _ATTRIBUTES):
+        if envelope is None or {*map(type, _required(envelope))} != {str}:
             return None
-    event_id, time = _identity(msgspec.structs.asdict(envelope))
+    event_id = _event_id(envelope)
+    time = _time(envelope)
     return Opened(_data(envelope), event_id, time)
 
 
@@ -143,7 +152,7 @@ def _envelope(text: bytes) -> _Envelope | None:
 
 def _data(envelope: _Envelope) -> bytes:
     data, encoded = bytes(envelope.data), envelope.data_base64
-    if (data in {b"", b"null"}) == (encoded is None):
+    if (data in (b"", b"null")) == (encoded is None):
         raise broken(
             "bad_framing", ("data",), "Input should have the event as data, or else as data_base64", "cloudevents"
         )
@@ -155,23 +164,27 @@ def _data(envelope: _Envelope) -> bytes:
         raise broken("bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents") from None
 
 
-def _identity(attributes: Mapping[str, Any]) -> tuple[str, str | None]:
-    """Return event ID and time, if the envelope has all that it must have."""
-    for name in _ATTRIBUTES:
-        if not isinstance(attributes[name], str) or not attributes[name]:
-            raise broken("bad_framing", (name,), "Input should be a text that is not empty", "cloudevents")
-    if attributes["specversion"] != "1.0":
+def _event_id(envelope: _Envelope) -> str:
+    """Return one text for source and ID, which together identify an event; the SHA-256 of a long one.
+
+    Raises Broken unless the envelope has all that it must have.
+    """
+    for place, value in enumerate(_required(envelope)):
+        if not value or not isinstance(value, str):
+            raise broken(
+                "bad_framing", (_ATTRIBUTES[place],), "Input should be a text that is not empty", "cloudevents"
+            )
+    if envelope.specversion != "1.0":
         raise broken("bad_framing", ("specversion",), "Input should be 1.0; update the producer's SDK", "cloudevents")
-    time = attributes["time"]
-    if time is not None and not isinstance(time, str):
-        raise broken("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
-    return _event_id(attributes["source"], attributes["id"]), time
 
-
-def _event_id(source: str, number: str) -> str:
-    """Return one text for source and ID, which together identify an event; the SHA-256 of a long one."""
-    text = msgspec.json.encode([source, number]).decode()
+    text = msgspec.json.encode([envelope.source, envelope.id]).decode()
     return text if len(text) <= _LONGEST_ID else f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"
+
+
+def _time(envelope: _Envelope) -> str | None:
+    if envelope.time is None or isinstance(envelope.time, str):
+        return envelope.time
+    raise broken("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
 
 
 def _text(value: bytes | None) -> str | None:
@@ -304,6 +317,9 @@ def _outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> dict
     return {"event": metric["eventName"], **assignment, **measured}
 
 
+_serving: Final = lru_cache(maxsize=256)(serving)  # it parses the value again for each variation
+
+
 def _variation(value: Json, contract: Contract | None) -> Json:
     """Return the name of the variation that serves the value; the value itself if it is a name, or if none does.
 
@@ -311,7 +327,7 @@ def _variation(value: Json, contract: Contract | None) -> Json:
     """
     if not isinstance(value, str) or contract is None or value in contract.variations:
         return value[:_LONGEST_NAME] if isinstance(value, str) else value
-    names = serving(contract, value)
+    names = _serving(contract, value)
     if len(names) > 1:
         text = f"Input is what {' and '.join(names)} serve; name one in the user's custom property variation"
         raise broken("schema_violation", ("variations", 0, "variation", "value"), text, "featbit")

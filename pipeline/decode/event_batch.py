@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Sequence, Sized
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain, compress
-from math import isnan
 from operator import attrgetter
 from typing import Any, Final
 from zlib import crc32
@@ -17,12 +16,13 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.columns import EVENT, NUMBERS, TIMESTAMP, Kind
+from contracts.columns import EVENT, TIMESTAMP, Kind
 from contracts.flags import ContractBook
 from contracts.records import Headers, Record
 from pipeline.decode.envelopes import Broken
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.judge import assignment
+from sinks.formats.arrays import offsets
 
 _COLUMNS: Final[dict[Kind, tuple[str, ...]]] = {
     "exposure": ("assignment_unit", "model_route", "prompt_version", "retrieval_profile"),
@@ -180,22 +180,34 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
 def _metrics(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray:
     """Return a map of metrics for each row, in the order in which the reader learned their names.
 
-    The struct field of an absent metric is NaN, which no event can contain.
+    The struct field of an absent metric is NaN, which no event can contain. Metrics without a struct field come last.
     """
     names, count = reader.metrics, len(structs)
     grid = np.empty((count, len(names)), dtype=np.float64)
     for place in range(len(names)):
         grid[:, place] = np.fromiter(map(attrgetter(f"metric_{place}"), structs), np.float64, count)
-    absent = np.isnan(grid)
-    if reader.wide in set(map(type, structs)):
-        return _wide_maps(structs, names, grid)
-    if names and not absent.any():
+    is_present = ~np.isnan(grid)
+    has_others = reader.wide in set(map(type, structs))
+    if names and not has_others and is_present.all():
         return _even_maps(names, grid.ravel())
-    present = ~absent
-    ends = np.zeros(count + 1, dtype=np.int32)
-    np.cumsum(present.sum(axis=1), out=ends[1:])
-    keys = pa.DictionaryArray.from_arrays(np.nonzero(present)[1].astype(np.int32), pa.array(names, pa.string()))
-    return pa.MapArray.from_arrays(pa.array(ends), keys, pa.array(grid[present]))
+
+    rows, codes = np.nonzero(is_present)
+    numbers = grid[is_present]
+    code_of = {name: code for code, name in enumerate(names)}
+    if has_others:
+        others = [
+            (row, code_of.setdefault(name, len(code_of)), number)
+            for row, struct in enumerate(structs)
+            for name, number in getattr(struct, "others", {}).items()
+        ]
+        more_rows, more_codes, more_numbers = np.array(others, np.float64).reshape(-1, 3).T
+        places = np.searchsorted(rows, more_rows, side="right")
+        rows = np.insert(rows, places, more_rows)
+        codes = np.insert(codes, places, more_codes)
+        numbers = np.insert(numbers, places, more_numbers)
+
+    keys = pa.DictionaryArray.from_arrays(codes.astype(np.int32), pa.array([*code_of], pa.string()))
+    return pa.MapArray.from_arrays(offsets(rows, count), keys, pa.array(numbers))
 
 
 def _offsets_of(records: Sequence[Record]) -> npt.NDArray[np.int64]:
@@ -260,13 +272,3 @@ def _repeated(names: tuple[str, ...], count: int) -> pa.DictionaryArray:
 @lru_cache(maxsize=64)
 def _cycle(names: tuple[str, ...], count: int) -> pa.DictionaryArray:
     return pa.DictionaryArray.from_arrays(np.resize(np.arange(len(names), dtype=np.int32), count), pa.array(names))
-
-
-def _wide_maps(structs: Sequence[Struct], names: Sequence[str], grid: npt.NDArray[np.float64]) -> pa.MapArray:
-    """Return the maps of metrics if some rows have metrics without a struct field."""
-    maps = [
-        [(name, number) for name, number in zip(names, numbers, strict=True) if not isnan(number)]
-        + [(name, float(number)) for name, number in getattr(struct, "others", {}).items()]
-        for struct, numbers in zip(structs, grid.tolist(), strict=True)
-    ]
-    return pa.array(maps, NUMBERS)

@@ -7,10 +7,10 @@ learns these names from events that the model accepted, up to a limit.
 
 import json
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, get_origin
 
 import msgspec
 from pydantic import StringConstraints
@@ -40,14 +40,25 @@ _NOT_LEARNED_YET: Final = "\0"
 """Makes a Literal before anything is learned, as it needs at least one value. The model accepts it too."""
 
 
+class StructField(NamedTuple):
+    """A field of a struct, as `msgspec.defstruct` takes it."""
+
+    attribute: str
+    type: Any
+    default: Any = msgspec.NODEFAULT
+
+
 class FastReader:
     """Reads one kind of event."""
 
     decode: Callable[[Any], Struct]
     """Returns the event in a JSON text. Raises an exception of any type for texts that the model must judge."""
 
-    convert: Callable[[Any], Struct]
-    """Returns the event of fields that were read already, or raises like `decode`."""
+    checked: Callable[[Struct], Struct]
+    """Returns the event in another struct with the same fields, or raises like `decode`."""
+
+    fields: Mapping[str, StructField]
+    """The fields of the struct, by their names in JSON."""
 
     blank: Struct
     """An event with empty names, which no contract has. A new one is made whenever names are learned."""
@@ -55,7 +66,8 @@ class FastReader:
     def __init__(self, kind: Kind, metrics: Iterable[str] = ()) -> None:
         """Start with these names of metrics, if the kind has metrics."""
         self._model = MODELS[kind]
-        self.metrics: tuple[str, ...] = tuple(sorted(filter(_plain, set(metrics)))) if kind == "outcome" else ()
+        names = set(metrics).difference(info.alias for info in self._model.model_fields.values())
+        self.metrics: tuple[str, ...] = tuple(sorted(filter(is_plain, names))) if kind == "outcome" else ()
         self._most_metrics = len(self.metrics) + _MOST_METRICS
         self._values: dict[str, set[str]] = {
             name: {_NOT_LEARNED_YET} for name in _NAMES if name in self._model.model_fields
@@ -71,7 +83,7 @@ class FastReader:
                 values.add(value)
                 changed = True
         if isinstance(event, Outcome):
-            new = sorted(filter(_plain, set(event.metrics).difference(self.metrics)))
+            new = sorted(filter(is_plain, set(event.metrics).difference(self.metrics)))
             if new and len(self.metrics) + len(new) <= self._most_metrics:
                 self.metrics = (*self.metrics, *new)
                 changed = True
@@ -88,14 +100,9 @@ class FastReader:
         return self.wide(**fields, others={name: found[name] for name in found if name not in self.metrics})
 
     def _make(self) -> None:
-        fields: list[tuple[Any, ...]] = [self._field(name) for name in self._model.model_fields]
-        fields += [(f"metric_{i}", bool | float, math.nan) for i in range(len(self.metrics))]
-        wire = {name: str(info.alias) for name, info in self._model.model_fields.items()}
-        wire |= {f"metric_{i}": name for i, name in enumerate(self.metrics)}
-        # Structs cannot be part of reference cycles. Without garbage collection they take 0.1 µs less.
-        struct = msgspec.defstruct(
-            self._model.__name__, fields, rename=wire, kw_only=True, forbid_unknown_fields=True, gc=False
-        )
+        self.fields = {str(info.alias): self._field(name) for name, info in self._model.model_fields.items()}
+        self.fields |= {name: StructField(f"metric_{i}", bool | float, math.nan) for i, name in enumerate(self.metrics)}
+        struct = define_struct(self.fields)
         self.wide = msgspec.defstruct(
             f"Wide{self._model.__name__}",
             [("others", dict[str, float])],
@@ -105,11 +112,13 @@ class FastReader:
             gc=False,
         )
         self.decode = msgspec.json.Decoder(struct).decode
-        self.convert = partial(msgspec.convert, type=struct)
+        by_attribute = {field.attribute: field for field in self.fields.values()}
+        by_attribute["timestamp"] = StructField("timestamp", str | int | None)  # text, or µs
+        self.checked = partial(msgspec.convert, type=define_struct(by_attribute), from_attributes=True)
         required = {name for name, info in self._model.model_fields.items() if info.is_required()}
         self.blank = struct(**dict.fromkeys({*required, "variation"}, ""))
 
-    def _field(self, name: str) -> tuple[Any, ...]:
+    def _field(self, name: str) -> StructField:
         info = self._model.model_fields[name]
         hint = Annotated[info.annotation, *info.metadata] if info.metadata else info.annotation
         kind = _fast(hint)
@@ -117,10 +126,17 @@ class FastReader:
         if 0 < len(values) <= _MOST_VALUES:
             kind = Literal[tuple(sorted(values))]
             kind = kind | None if not info.is_required() else kind
-        return (name, kind) if info.is_required() else (name, kind, None)
+        return StructField(name, kind) if info.is_required() else StructField(name, kind, None)
 
 
-def _plain(name: str) -> bool:
+def define_struct(fields: Mapping[str, StructField]) -> type[Struct]:
+    """Return a struct that has exactly these fields, given by their names in JSON."""
+    names = {field.attribute: name for name, field in fields.items()}
+    # Structs cannot be part of reference cycles. Without garbage collection they take 0.1 µs less.
+    return msgspec.defstruct("Event", fields.values(), rename=names, kw_only=True, forbid_unknown_fields=True, gc=False)
+
+
+def is_plain(name: str) -> bool:
     """Return whether the name has no escapes in JSON; structs cannot have others."""
     return json.dumps(name, ensure_ascii=False) == f'"{name}"'
 

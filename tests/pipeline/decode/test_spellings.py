@@ -1,0 +1,141 @@
+"""Spellings that the decoder has learned give what the model gives, and spare it the work."""
+
+import json
+import random
+import re
+from collections import Counter
+
+import pyarrow as pa
+import pytest
+
+from contracts.dead_letters import Refusal
+from contracts.events import MODELS
+from pipeline.decode.decoder import Decoder
+from pipeline.decode.judge import RecordJudge
+from tests.contracts.records import BOOK, NOON, VALID, a_record
+from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, record_of
+from tests.pipeline.decode.test_decode import MAX_FUTURE, check
+
+
+def snake(name):
+    return re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), name)
+
+
+def renamed(event, rename):
+    return {rename(name): value for name, value in event.items()}
+
+
+DOCUMENTED = {
+    "Unix seconds": lambda event: event | {"timestamp": 1_780_827_330.25},
+    "Unix milliseconds": lambda event: event | {"timestamp": 1_780_827_330_250},
+    "Unix nanoseconds as text": lambda event: event | {"timestamp": "1780827330250000000"},
+    "snake_case": lambda event: renamed(event, snake),
+    "PascalCase": lambda event: renamed(event, lambda name: name[0].upper() + name[1:]),
+    "further fields": lambda event: event | {"service": "support", "request": {"tags": ["a"]}},
+    "texts for all": lambda event: {name: json.dumps(value).strip('"') for name, value in event.items()},
+    "numbers for texts": lambda event: event | {"unitId": 7, "attributes": {"seats": 3}},
+    "a text for a list": lambda event: event | {"segments": "paid"},
+    "null and empty texts": lambda event: event | {"experimentKey": "", "latencyMs": None, "fallbackUsed": None},
+    "a route in outcomes": lambda event: (VALID["exposure"] | event) if "latencyMs" in event else event,
+}
+
+VALUES = (
+    *(None, "", " ", "x", "7", "1e999", "true", "No", "SEVERE", "candidate", "support_answer_model_route", "u" * 300),
+    *(
+        0,
+        1,
+        2,
+        1.5,
+        True,
+        False,
+        10**30,
+        10**400,
+        1_780_827_330,
+        1_780_827_330_250,
+        "1780827330",
+        "0001-01-01T00:00:00Z",
+    ),
+    *("2026-06-07T10:15:30+0200", "2026-02-30T10:15:30Z", [], ["a", 1, None], {}, {"a": 1, "b": None, "c": [1]}),
+    json.loads("[" * 9 + "]" * 9),
+    json.loads("[" * 210 + "]" * 210),
+)
+NAMES = ("service", "unit_id", "event_id", "value", "guardrail", "severity", "modelRoute", "specversion", 'a"b', "")
+
+
+@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("envelope", [None, "CloudEvent in structured mode", "schema ID"])
+def test_the_model_reads_few_events_of_documented_spellings_even_if_they_are_mixed(kind, envelope, monkeypatch) -> None:
+    judged = []
+    judge = RecordJudge.judge
+    monkeypatch.setattr(RecordJudge, "judge", lambda *given: judged.append(given) or judge(*given))
+    values = [json.dumps(spell(VALID[kind])).encode() for spell in DOCUMENTED.values()]
+    records = [record_of(envelope, each, n) if envelope else a_record(each, n) for n, each in enumerate(values)]
+    decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
+    assert decoder.decode(kind, kind, records, NOON).refused == ()
+
+    judged.clear()
+    assert len(decoder.decode(kind, kind, records, NOON).events) == len(records)
+    assert judged == []
+
+
+@pytest.mark.parametrize("time", ["", "1780827330", "0001-01-01T00:00:00Z"])
+def test_the_time_of_an_envelope_has_no_other_spellings(time) -> None:
+    good = record_of("CloudEvent in structured mode", json.dumps(VALID["outcome"]).encode())
+    bad = good._replace(offset=1, value=good.value.replace(CE_TIME.encode(), time.encode()))
+    decoded = Decoder(BOOK, 1 << 20, MAX_FUTURE).decode("outcome", "outcomes", [good, bad], NOON)
+    assert [(each.record, each.reason) for each in decoded.refused] == [(bad, "schema_violation")]
+
+
+def draw_records(rng, kind):
+    """Return records of a few producers. Each has its own spelling, and other values in some fields now and then."""
+    names = [*(field.alias for field in MODELS[kind].model_fields.values()), *VALID[kind], *NAMES]
+    producers = []
+    for _ in range(rng.randint(1, 6)):
+        event = VALID[kind] | rng.choice([{}, {}, VALID["exposure"], VALID["guardrail"]])
+        for spell in rng.sample([*DOCUMENTED.values()], rng.randint(0, 2)):
+            event = spell(event)
+        producers.append((event, rng.sample([*names, *event], 3), rng.choice([None, None, None, *FORMS])))
+
+    records = []
+    for offset in range(120):
+        event, unsteady, envelope = rng.choice(producers)
+        event = event | {name: rng.choice(VALUES) for name in unsteady if rng.random() < 0.3}
+        absent = [name for name in event if rng.random() < (0.3 if name in unsteady else 0.01)]
+        if rng.random() < 0.1:
+            absent += [name for name, value in event.items() if isinstance(value, int | float)]
+        value = json.dumps({name: value for name, value in event.items() if name not in absent}).encode()
+        records.append(record_of(envelope, value, offset) if envelope else a_record(value, offset))
+    return records
+
+
+@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("seed", [*range(10), 37, 81])
+def test_the_decoder_agrees_with_the_model_whatever_it_has_learned(kind, seed) -> None:
+    records = draw_records(random.Random(seed), kind)  # noqa: S311
+    decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
+    judge = RecordJudge(BOOK, 1 << 20, MAX_FUTURE)
+    for batch in (records[:40], records[40:]):
+        decoded = decoder.decode(kind, kind, batch, NOON)
+        check(decoded, batch)
+        verdicts = {record.offset: judge.judge(kind, record, NOON) for record in batch}
+        assert [*decoded.refused] == [each for each in verdicts.values() if isinstance(each, Refusal)]
+
+        for events in (decoded.events, decoded.unit_events):
+            for row, time in zip(events.to_pylist(), events["event_time"].view(pa.int64()).to_pylist(), strict=True):
+                verdict = verdicts[row["offset"]]
+                assert Counter(decoded.odd.get(row["offset"], ())) == Counter(verdict.odd)
+                assert time == verdict.event.timestamp or verdict.event.timestamp is None
+                assert_same(row, verdict)
+
+
+def assert_same(row, verdict) -> None:
+    event = verdict.event
+    for name in type(event).model_fields.keys() & row.keys() - {"value", "attributes", "segments", "event_id"}:
+        if name != "flag_key" or event.experiment_key is None:
+            assert (row[name] or None) == (getattr(event, name) or None), name
+    assert row["event_id"] == (event.event_id or verdict.envelope.event_id)
+    assert row["attributes"] == (None if event.attributes is None else [*event.attributes.items()])
+    assert row["segments"] == (None if event.segments is None else [*event.segments])
+    assert dict(row["values"] or ()) == (
+        {"value": event.value} if row["kind"] == "guardrail" else event.model_extra or {}
+    )
