@@ -72,6 +72,17 @@ class Intake:
                 owned.partition.unsaved.is_urgent = True
             await asyncio.sleep(WAIT_S)
 
+    def decode_oldest(self) -> None:
+        """Decode the records of the partition that has waited longest, unless a checkpoint is running.
+
+        Called at a fixed rate, this bounds the fixed cost of decoding for any number of partitions.
+        """
+        partitions = (owned.partition for owned in self.partitions.owned.values())
+        waiting = {partition.undecoded_since: partition for partition in partitions}
+        oldest = min((since for since in waiting if since is not None), default=None)
+        if oldest is not None and not self.cpu_lock.locked():
+            waiting[oldest].decode()
+
     def include_copy(self, topic: str, partition: int, offset: int) -> None:
         """Move the end of the input behind a rerouted copy, which a broker has put at this offset."""
         self._copied[topic, partition] = max(self._copied.get((topic, partition), 0), offset + 1)

@@ -29,6 +29,7 @@ from pipeline.read.continuity import (
     lost_offsets,
     partition_count,
 )
+from pipeline.read.relay_progress import RelayProgress
 from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from pipeline.suppression import Suppression
@@ -117,6 +118,7 @@ class OwnedPartitions:
     """Whether Kafka has assigned anything yet, be it no partition."""
     taking_over_since: int | None = None
     """Monotonic µs."""
+    _relayed: RelayProgress | None = None
     _generation: int | None = None
     _tombstones: Tombstones | None = None
     _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -126,6 +128,12 @@ class OwnedPartitions:
         self.decoder = decoder
         for owned in self.owned.values():
             owned.partition.decoder = decoder
+
+    def follow(self, relayed: RelayProgress | None) -> None:
+        """Limit the watermarks to what relays have published; None if there is no relay."""
+        self._relayed = relayed
+        for owned in self.owned.values():
+            owned.partition.relay_limit.follow(relayed)
 
     async def take_over(self, assigned: set[TP]) -> Mapping[TP, int]:
         """Own exactly the assigned partitions; return the next offset of each.
@@ -274,6 +282,7 @@ class OwnedPartitions:
             closed_at=mono,
             chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
         )
+        self.owned[number].partition.relay_limit.follow(self._relayed)
         log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
 
     def _any_manifest(self) -> Manifest | None:

@@ -1,12 +1,15 @@
 """One partition of the three topics: reads fetched records and buffers their events until the next checkpoint.
 
+Decoding has a fixed cost of about a millisecond, and live fetches have few records. So records wait until enough have
+come, or until they are needed. Guardrails are few and may be urgent, so they never wait.
+
 Uses no Kafka client, clock or disk. Times are arguments in µs: `now` is wall-clock time, `mono` monotonic time.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import numpy as np
 import pyarrow as pa
@@ -20,6 +23,7 @@ from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import names_in
 from pipeline.join.watermark import JointWatermark
 from pipeline.read.fetch import FetchPart
+from pipeline.read.relay_progress import RelayLimit
 from pipeline.suppression import Suppression
 from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
@@ -30,6 +34,11 @@ from sinks.maintenance.tombstones import NOT_FORGOTTEN
 
 if TYPE_CHECKING:
     from contracts.columns import Kind
+
+DECODE_BYTES: Final = 2**20
+"""A worker's `PartitionOptions.decode_bytes`: about 2,000 records, for which the fixed cost no longer matters."""
+
+_RECORD_BYTES: Final = 200  # that a record takes in memory, besides its content
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +56,20 @@ class PartitionOptions:
     """µs."""
     is_urgent: Callable[[pa.RecordBatch], bool] = lambda _: False
     """Returns whether guardrail events are too urgent to wait for the next checkpoint."""
+    decode_bytes: int = 0
+    """How many bytes of a topic's records are enough to decode them."""
+
+
+@dataclass(slots=True)
+class _Undecoded:
+    """Successive records of a topic that wait to be decoded."""
+
+    since: int
+    """Monotonic µs at which the first one came."""
+    records: list[Record] = field(default_factory=list)
+    size: int = 0
+    now: int = 0
+    """Wall-clock µs at which the last one came."""
 
 
 class Partition:
@@ -82,8 +105,16 @@ class Partition:
             idle_timeout=options.idle_timeout,
             watermark=manifest.watermark,
         )
+        self.relay_limit = RelayLimit(self.number, options.out_of_orderness)
+        self._saved_watermark = manifest.watermark
+        self._undecoded: dict[str, _Undecoded] = {}  # by topic, the oldest first
         self.unsaved = Unsaved()
-        """What was read since the last freeze."""
+        """What was read since the last freeze; its `rows` and `size` include records that wait to be decoded."""
+
+    @property
+    def undecoded_since(self) -> int | None:
+        """Since when the oldest record waits to be decoded, in monotonic µs; None if none waits."""
+        return next((undecoded.since for undecoded in self._undecoded.values()), None)
 
     def age(self, mono: int) -> int:
         """Return how long the oldest record has waited for a freeze, in µs; 0 if none waits."""
@@ -102,20 +133,26 @@ class Partition:
         if fetched.next_offset > expected:
             self._move_offset(topic, fetched, mono)
         if fetched.records:
-            self._read(topic, fetched.records, now)
+            self._collect(topic, fetched, now, mono)
         if fetched.at_end:
-            self._watermark.at_end(topic, mono)
+            self._note_end(topic, mono)
         return True
+
+    def decode(self) -> None:
+        """Decode all records that wait."""
+        for topic in [*self._undecoded]:
+            self._decode(topic)
 
     def advance(self, mono: int) -> int | None:
         """Return the watermark at `mono`, in µs of event time; None before the first event."""
-        return self._watermark.advance(mono)
+        return self.relay_limit.apply(self._watermark.advance(mono), self._saved_watermark, self.next_offsets)
 
     def freeze(self, mono: int) -> Unsaved:
         """Return the state and all that was read since the last freeze, and start anew."""
+        self.decode()
         frozen = self.unsaved
         frozen.next_offsets = dict(self.next_offsets)
-        frozen.watermark = self.advance(mono)
+        frozen.watermark = self._saved_watermark = self.advance(mono)
         self.unsaved = Unsaved()
         return frozen
 
@@ -123,7 +160,11 @@ class Partition:
         """Treat each topic as at its end that was read up to its offset in `ends`, and no further."""
         for topic, end in ends.items():
             if self.next_offsets[topic] == end:
-                self._watermark.at_end(topic, mono)
+                self._note_end(topic, mono)
+
+    def _note_end(self, topic: str, mono: int) -> None:
+        if topic not in self._undecoded:  # the watermark must not pass records that wait
+            self._watermark.at_end(topic, mono)
 
     def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
         """Move the next offset past a part, and note the offsets in it that have no record."""
@@ -135,6 +176,26 @@ class Partition:
             offsets = [fetched.start - 1, *(record.offset for record in fetched.records), fetched.next_offset]
             holes = [(before + 1, after) for before, after in pairwise(offsets) if after > before + 1]
             self.unsaved.undelivered.setdefault(topic, []).extend(holes)
+
+    def _collect(self, topic: str, fetched: FetchPart, now: int, mono: int) -> None:
+        """Add records to those that wait, and decode them all if they are enough."""
+        self._watermark.observe(topic, None)  # the topic is not at its end, even if no record is valid
+        size = fetched.size + _RECORD_BYTES * len(fetched.records)
+        self.unsaved.rows += len(fetched.records)
+        self.unsaved.size += size
+
+        undecoded = self._undecoded.setdefault(topic, _Undecoded(mono))
+        undecoded.records += fetched.records
+        undecoded.size += size
+        undecoded.now = now
+        if undecoded.size >= self._options.decode_bytes or self._kinds[topic] == "guardrail":
+            self._decode(topic)
+
+    def _decode(self, topic: str) -> None:
+        undecoded = self._undecoded.pop(topic)
+        self.unsaved.rows -= len(undecoded.records)
+        self.unsaved.size -= undecoded.size
+        self._read(topic, undecoded.records, undecoded.now)
 
     def _read(self, topic: str, records: Sequence[Record], now: int) -> None:
         """Decode records, send away those that do not belong here, and buffer the rest."""
@@ -152,7 +213,6 @@ class Partition:
         # Events without a flag may stay in any partition: queries find them by unit.
         unit_events = self._drop_deleted(topic, decoded.unit_events)
 
-        self._watermark.observe(topic, None)  # the topic is not at its end, even if no record was valid
         self._buffer(topic, events, self.unsaved.events)
         self._buffer(topic, unit_events, self.unsaved.unit_events)
         if kind == "guardrail" and events.num_rows:

@@ -41,6 +41,9 @@ STREAM_BUFFER: Final = 16
 FETCH_WAIT_MS: Final = 500
 """How long the broker may wait for new records before it answers: the resolution of `at_end`, and of a stop."""
 
+FETCH_BYTES: Final = 2**19
+"""How much the broker waits for in live traffic. A response costs about 3 ms, however few records it has."""
+
 REQUEST_MS: Final = 90_000
 """How long a broker may take to answer. It answers a member of the group after a rebalance: see `LONGEST_SESSION`."""
 
@@ -67,11 +70,14 @@ def make_app(
     next_offsets: Callable[[set[TP]], Awaitable[Mapping[TP, int]]],
     read: Callable[[str, int, Fetch], Awaitable[None]],
     failed: Callable[[Exception], None],
+    *,
+    is_live: bool = False,
 ) -> faust.App:
     """Return the app of one worker. It calls the functions in its event loop.
 
     `next_offsets` returns the next offset of each assigned partition. `read` gets each fetch, with its topic and
-    partition. `failed` gets the error if reading is not permitted any more.
+    partition. `failed` gets the error if reading is not permitted any more. A live worker lets brokers collect records
+    for up to `FETCH_WAIT_MS`.
     """
     app = faust.App(
         settings.group,
@@ -101,6 +107,7 @@ def make_app(
             auto_offset_reset="none",
             isolation_level="read_committed",
             fetch_max_wait_ms=FETCH_WAIT_MS,
+            fetch_min_bytes=FETCH_BYTES if is_live else 1,
             request_timeout_ms=REQUEST_MS,
             session_timeout_ms=settings.session_timeout // 1_000,
             heartbeat_interval_ms=settings.session_timeout // 5_000,

@@ -19,7 +19,7 @@ upgrade moves one:
 import hashlib
 import io
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import aiokafka.consumer.fetcher
@@ -71,6 +71,8 @@ class FetchPart:
     records: Sequence[Record]
     end: int
     at_end: bool
+    size: int = field(default=0, compare=False)
+    """Uncompressed bytes of the records, about."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,17 +101,18 @@ class Fetch:
         for run, run_size in self._runs():
             if records and size + run_size > PART_BYTES:
                 stop = records[-1].offset + 1
-                yield FetchPart(start, stop, records, self.end, at_end=False)
+                yield FetchPart(start, stop, records, self.end, at_end=False, size=size)
                 start, records, size = stop, [], 0
             records += run
             size += run_size
             del run  # frees its memory before the next one is unpacked
             while len(records) > PART_RECORDS:
                 stop = records[PART_RECORDS - 1].offset + 1
-                yield FetchPart(start, stop, records[:PART_RECORDS], self.end, at_end=False)
-                size -= size * PART_RECORDS // len(records)
+                part_size = size * PART_RECORDS // len(records)
+                yield FetchPart(start, stop, records[:PART_RECORDS], self.end, at_end=False, size=part_size)
+                size -= part_size
                 start, records = stop, records[PART_RECORDS:]
-        yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end)
+        yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end, size=size)
 
     def _runs(self) -> Iterator[Run]:
         for batch in self.batches:

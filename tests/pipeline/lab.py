@@ -133,6 +133,7 @@ class Lab:
     published: list[pa.Table] = field(default_factory=list)  # the facts of each close, once they are committed
     lateness: int = HOUR
     memory: int = MEMORY
+    decode_bytes: int = 0
     now: int = NOON
     _ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
 
@@ -172,6 +173,7 @@ class Lab:
                 reroute=True,
                 out_of_orderness=0,
                 idle_timeout=10**15,
+                decode_bytes=self.decode_bytes,
             ),
             Decoder(ContractBook(self.contracts), 1 << 20, 10**15),
             self.sent.append,

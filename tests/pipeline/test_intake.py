@@ -56,6 +56,18 @@ async def test_records_of_a_new_flag_are_accepted_before_the_next_checkpoint() -
 
 
 @pytest.mark.asyncio
+async def test_records_that_wait_are_decoded_between_checkpoints() -> None:
+    lab = Lab(decode_bytes=10_000)
+    intake, _ = intake_of(lab)
+    await intake.take("outcomes", 0, fetch("outcomes", b"{"))
+    async with intake.cpu_lock:
+        intake.decode_oldest()
+    assert lab.sent == []
+    intake.decode_oldest()
+    assert len(lab.sent) == 1
+
+
+@pytest.mark.asyncio
 async def test_the_input_ends_behind_all_that_was_there_at_the_start_and_its_copies() -> None:
     intake, _ = intake_of(Lab())
     seen: list[tuple[int, int]] = []

@@ -35,11 +35,11 @@ MISPLACED: Final = _unit(2, HERE)
 class Bench:
     """A partition that starts at offset 0 of each topic, and the letters that it sent."""
 
-    def __init__(self, *, reroute: bool = True) -> None:
+    def __init__(self, *, reroute: bool = True, decode_bytes: int = 0) -> None:
         self.sent: list[OutgoingRecord] = []
         self.partition = Partition(
             new_partition(HERE, PARTITIONS),
-            PartitionOptions(DeadLetters("group", "1"), PARTITIONS, reroute, 0, 10 * HOUR),
+            PartitionOptions(DeadLetters("group", "1"), PARTITIONS, reroute, 0, 10 * HOUR, decode_bytes=decode_bytes),
             Decoder(ContractBook([contract()]), 1 << 20, HOUR),
             self.sent.append,
         )
@@ -62,6 +62,38 @@ def test_a_fetch_moves_the_next_offset() -> None:
     assert bench.partition.next_offsets == {"exposures": 2, "outcomes": 0, "guardrails": 0}
     assert bench.partition.unsaved.rows == 2
     assert bench.partition.unsaved.size > 0
+
+
+def test_few_records_wait_for_more_but_guardrails_do_not() -> None:
+    bench = Bench(decode_bytes=1_000)
+    bench.read("exposures", arrived(0, b"{"))
+    bench.read("guardrails", arrived(0, b"{"))
+    assert [letter.topic for letter in bench.sent] == ["guardrails.dlq"]
+    assert (bench.partition.undecoded_since, bench.partition.unsaved.rows) == (5, 1)
+
+    bench.read("exposures", *(arrived(offset, b"{") for offset in range(1, 5)))
+    assert len(bench.sent) == 6
+    assert (bench.partition.undecoded_since, bench.partition.unsaved.rows, bench.partition.unsaved.size) == (None, 0, 0)
+
+
+def test_a_freeze_has_the_records_that_waited() -> None:
+    bench = Bench(decode_bytes=10_000)
+    bench.read("exposures", arrived(0, exposure(MINE, 0)))
+    bench.read("exposures", arrived(1, b"{"), arrived(2, exposure(MINE, 1)))
+    assert bench.partition.age(50) == 45
+    unsaved = bench.partition.freeze(50)
+    assert [events["offset"].to_pylist() for events in unsaved.events] == [[0, 2]]
+    assert (unsaved.rows, len(bench.sent), unsaved.next_offsets["exposures"]) == (2, 1, 3)
+
+
+def test_the_watermark_does_not_pass_records_that_wait() -> None:
+    bench = Bench(decode_bytes=10_000)
+    bench.read("exposures", arrived(0, exposure(MINE, 5)))
+    bench.partition.decode()
+    bench.read("outcomes", arrived(0, outcome(MINE, 1)))
+    bench.partition.end(bench.partition.next_offsets, 5)
+    assert bench.partition.advance(5) is None
+    assert bench.partition.freeze(5).watermark == NOON - 11 * HOUR
 
 
 def test_a_gap_before_a_fetch_is_refused() -> None:
