@@ -24,12 +24,13 @@ FROM python:3.11.13-slim-bookworm
 # /lake belongs to the user, and so does a new volume that is mounted there
 RUN groupadd --gid 10001 evidence \
     && useradd --uid 10001 --gid evidence --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin evidence \
-    && install --directory --owner evidence --group evidence /lake /flags
+    && install --directory --owner evidence --group evidence /lake /flags /sources
 COPY --from=build /opt/evidence /opt/evidence
 ENV PATH=/opt/evidence/bin:$PATH \
     PYTHONUNBUFFERED=1 \
     EVIDENCE_LAKE=/lake \
-    EVIDENCE_FLAGS=/flags
+    EVIDENCE_FLAGS=/flags \
+    EVIDENCE_SOURCES=/sources
 USER 10001:10001
 VOLUME ["/lake"]
 ENTRYPOINT ["evidence"]

@@ -4,6 +4,7 @@
 #   docker compose up --build --detach
 #   docker compose --profile traffic up --build --detach
 #   docker compose --profile traffic --profile monitoring up --build --detach
+#   docker compose --profile relay up --build --detach    # reads the topics of examples/compose/sources
 #   docker compose run --rm worker query "SELECT * FROM facts_by_variation"
 #
 # Producers on this host reach the broker at localhost:9092. `--scale worker=3` runs three workers on one lake.
@@ -125,6 +126,23 @@ services:
       FLAGS_TOKEN: ${FLAGS_TOKEN:-}
       FLAGS_PROJECT: ${FLAGS_PROJECT:-}
       FLAGS_ENVIRONMENT: ${FLAGS_ENVIRONMENT:-}
+    restart: unless-stopped
+    depends_on:
+      topics:
+        condition: service_completed_successfully
+
+  relay:
+    <<: *evidence
+    profiles: [relay]
+    command: [relay]
+    hostname: relay
+    environment:
+      <<: *environment
+      EVIDENCE_SOURCES: /sources
+      EVIDENCE_WEB_HOST: relay
+      EVIDENCE_SCHEMA_REGISTRY_URL: ${EVIDENCE_SCHEMA_REGISTRY_URL:-}
+    volumes:
+      - ./examples/compose/sources:/sources:ro
     restart: unless-stopped
     depends_on:
       topics:

@@ -15,6 +15,7 @@ from compose_spec import PyCompose
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from operations.relay.metrics import PORT
 from pipeline.settings import PREFIX, describe
 from tests.installed import built_wheel
 
@@ -140,6 +141,7 @@ def test_composition_follows_the_compose_specification(composition: dict[str, An
             "worker",
             "readouts",
             "respond",
+            "relay",
             "traffic",
             "prometheus",
             "grafana",
@@ -185,7 +187,10 @@ def test_composition_mounts_what_exists(composition: dict[str, Any], checkout: P
 
 def test_prometheus_scrapes_the_workers_of_the_composition(checkout: Path, composition: dict[str, Any]) -> None:
     config = yaml.safe_load((checkout / "monitoring" / "prometheus" / "prometheus.yml").read_text())
-    [job] = config["scrape_configs"]
+    job, relays = config["scrape_configs"]
+    assert relays["dns_sd_configs"] == [
+        {"names": [composition["services"]["relay"]["hostname"]], "type": "A", "port": PORT}
+    ]
     [found] = job["dns_sd_configs"]
     assert set(found["names"]) <= set(composition["services"])
     assert [port["target"] for port in composition["services"]["worker"]["ports"]] == [found["port"]]

@@ -4,6 +4,7 @@ kind: Kustomization
 resources:
   - worker.yaml
   - respond.yaml
+  # - relay.yaml # reads existing topics; needs the ConfigMap evidence-sources
   - serve.yaml # needs the secret evidence-serve
   - scaling.yaml # needs KEDA
   - monitoring.yaml # needs the Prometheus operator

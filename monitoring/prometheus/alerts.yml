@@ -69,6 +69,25 @@ groups:
           summary: The watermark of partition {{ $labels.partition }} is {{ $value | humanizeDuration }} behind.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencewatermarkheld'
 
+      - alert: EvidenceRelayBehind
+        expr: max by (topic) (evidence_relay_lag_seconds) > 600 or up{job="evidence-relay"} == 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: The relay is down or over 10 minutes behind ({{ or $labels.topic $labels.instance }}).
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerelaybehind'
+
+      - alert: EvidenceRelayDeadLetters
+        expr: >-
+          sum by (topic) (rate(evidence_relay_dead_letters_total[10m]))
+          / sum by (topic) (rate(evidence_relay_records_total[10m]) - rate(evidence_relay_skipped_total[10m]))
+          > 0.01
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The relay cannot use {{ $value | humanizePercentage }} of what it should relay from {{ $labels.topic }}.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerelaydeadletters'
+
       - alert: EvidenceRulesBehind
         expr: >-
           min by (flag_key, rules) (evidence_rules_lag_seconds{rules="window"}) > 600

@@ -16,3 +16,8 @@ scrape_configs:
       - names: [worker]
         type: A
         port: 6066
+  - job_name: evidence-relay
+    dns_sd_configs:
+      - names: [relay]
+        type: A
+        port: 6065

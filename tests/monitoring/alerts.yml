@@ -339,3 +339,35 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing",flag_key="route",rule="silence",severity="ticket"}', value: 1}]
       - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}', eval_time: 45m}
+
+  - name: EvidenceRelayBehind fires for lag, and for a relay that is down
+    interval: 1m
+    input_series:
+      - {series: 'evidence_relay_lag_seconds{topic="t",partition="0"}', values: 700x10}
+      - {series: 'up{job="evidence-relay",instance="a"}', values: 0x10}
+    promql_expr_test:
+      - expr: 'count(ALERTS{alertname="EvidenceRelayBehind",alertstate="firing"})'
+        eval_time: 8m
+        exp_samples: [{labels: '{}', value: 2}]
+  - name: EvidenceRelayBehind keeps quiet for a short lag
+    interval: 1m
+    input_series: [{series: 'evidence_relay_lag_seconds{topic="t",partition="0"}', values: 0x3 700 700 0x10}]
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRelayBehind",alertstate="firing"}', eval_time: 8m}]
+
+  - name: EvidenceRelayDeadLetters fires although most records are skipped
+    interval: 1m
+    input_series:
+      - {series: 'evidence_relay_records_total{topic="t"}', values: 0+10000x20}
+      - {series: 'evidence_relay_skipped_total{topic="t"}', values: 0+9900x20}
+      - {series: 'evidence_relay_dead_letters_total{topic="t"}', values: 0+5x20}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceRelayDeadLetters",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceRelayDeadLetters",alertstate="firing",severity="ticket",topic="t"}', value: 1}]
+  - name: EvidenceRelayDeadLetters keeps quiet for a few
+    interval: 1m
+    input_series:
+      - {series: 'evidence_relay_records_total{topic="t"}', values: 0+10000x20}
+      - {series: 'evidence_relay_skipped_total{topic="t"}', values: 0x20}
+      - {series: 'evidence_relay_dead_letters_total{topic="t"}', values: 0+5x20}
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRelayDeadLetters",alertstate="firing"}', eval_time: 15m}]

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 import yaml
+from typer.testing import CliRunner
 
 from cli.console import Exit
-from cli.contracts import check_files
+from cli.contracts import check_files, contracts_app
 from pipeline.flag_directory import texts_at
 from tests.cli.test_cli import Run, complaint
 from tests.contracts.records import EXAMPLE
@@ -176,3 +177,13 @@ def test_files_are_checked_although_no_broker_answers(
 def test_the_pre_commit_hook_checks_flag_files(checkout: Path) -> None:
     [hook] = yaml.safe_load((checkout / ".pre-commit-hooks.yaml").read_text())
     assert hook["entry"] == "evidence contracts check"
+
+
+def test_source_files_are_checked_beside_flag_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "tickets.yaml").write_text("topic: tickets\nevents:\n  - {kind: outcome, set: {event: closed}}\n")
+    monkeypatch.setenv("EVIDENCE_SOURCES", str(tmp_path))
+    monkeypatch.setenv("EVIDENCE_FLAGS", str(tmp_path / "none"))
+    for paths in ([], [str(tmp_path)]):
+        result = CliRunner().invoke(contracts_app, ["check", *paths])
+        assert result.exit_code == 1
+        assert "tickets.yaml:3: error[invalid]: events.0: has no unitId" in result.stdout

@@ -1,0 +1,64 @@
+"""The history of `evidence import --local` in a lake: which files were read and how, and what was left open."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from contracts.errors import DamagedFile
+from sinks.storage import Storage
+
+DIRECTORY: Final = "imports"
+
+
+class ImportFindings(msgspec.Struct, frozen=True):
+    """What keeps an imported test from being decided. Each text is a whole sentence."""
+
+    open_questions: Sequence[str] = ()
+    """The figures rest on guesses about these, so they get neither a verdict nor a recommendation."""
+    unused_columns: Sequence[str] = ()
+    """Columns that differ between the variations, and that nothing reads. No variation is expanded."""
+    commands: Sequence[str] = ()
+    """Each settles all of them; there are several if they differ in the answer."""
+
+
+class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """One import. It holds no unit IDs."""
+
+    flags: Sequence[str]
+    files: Mapping[str, str]
+    """The SHA-256 of each file, by its absolute path or URL."""
+    options: Mapping[str, Any]
+    columns: Sequence[str]
+    span: tuple[int, int]
+    """The first and last event time, in µs."""
+    findings: ImportFindings
+
+
+def read_imports(storage: Storage) -> list[ImportRecord]:
+    """Return all imports, the oldest first. Raises DamagedFile."""
+    records = []
+    for name in storage.list(DIRECTORY):
+        try:
+            records.append(msgspec.json.decode(storage.read(name), type=ImportRecord))
+        except ValueError:
+            raise DamagedFile(f"{name} is damaged; import the files into a new lake") from None
+    return records
+
+
+def write_import(storage: Storage, record: ImportRecord) -> None:
+    number = len(storage.list(DIRECTORY))
+    while not storage.create_once(f"{DIRECTORY}/{number:06d}.json", msgspec.json.encode(record)):
+        number += 1
+
+
+def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
+    """Return what the imports of a flag left open; None unless its data comes from files, and so gains no units."""
+    parts = [record.findings for record in read_imports(storage) if flag_key in record.flags]
+    if not parts:
+        return None
+    return ImportFindings(
+        [*dict.fromkeys(text for part in parts for text in part.open_questions)],
+        [*dict.fromkeys(text for part in parts for text in part.unused_columns)],
+        [*dict.fromkeys(text for part in parts for text in part.commands)],
+    )

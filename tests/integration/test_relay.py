@@ -1,0 +1,299 @@
+"""`evidence relay` on Apache Kafka: each record counts once, and only mapped fields leave it."""
+
+import json
+import threading
+import time
+import urllib.request
+from contextlib import contextmanager
+
+import pytest
+import yaml
+from confluent_kafka import Producer
+from confluent_kafka.admin import NewTopic
+
+from contracts.placement import murmur2_partition
+from contracts.source_files import read_source_file
+from contracts.times import format_time, parse_time
+from operations.relay import relay as relay_module
+from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
+from operations.relay.reading import read_ranges
+from operations.relay.relay import Relay
+from operations.relay.retry import Retry, retire
+from operations.status import look
+from pipeline.clock import Clock
+from pipeline.read.relay_progress import count_relay_dead_letters, read_relay_progress, relay_dead_letter_topic
+from pipeline.read.topics import await_brokers, offsets_of
+from pipeline.write.producer import RELIABLE
+from tests.brokers import reserved_port
+from tests.commands import environment, running
+from tests.integration.test_kubernetes import assert_valid
+from tests.operations.relay.records import PROMPT, avro, ticket, ticket_schema
+from tests.operations.relay.registry_server import registry_server
+from tests.pages import ROOT, Terminal, blocks, docs, exchanges, rehearse
+from tests.waiting import until
+
+CALLS = """\
+events:
+  - kind: exposure
+    where: {type: call}
+    set: {event: called, flagKey: route, assignmentUnit: user}
+    fields: {unitId: user, variation: arm, timestamp: at}
+  - kind: outcome
+    where: {type: call}
+    set: {event: done, flagKey: route}
+    fields: {unitId: user, variation: arm, timestamp: at, resolved: ok}
+"""
+DAY_S = 86_400
+
+
+class Relayed:
+    """A deployment with source topics."""
+
+    def __init__(self, deployment):
+        self.deployment = deployment.with_settings(sources=deployment.home / "sources", session_timeout="6s")
+        self.settings = self.deployment.settings
+        self.settings.sources.mkdir()
+        self.admin = await_brokers(self.settings.librdkafka())
+
+    def source(self, name, text, partitions=3):
+        topic = f"{name}-{self.settings.group}"
+        if not offsets_of(self.admin, [topic]):
+            self.admin.create_topics([NewTopic(topic, partitions, 1)])[topic].result()
+        (self.settings.sources / f"{name}.yaml").write_text(f"topic: {topic}\n{text}")
+        return topic
+
+    def publish(self, topic, values, **configuration):
+        producer = self.deployment.producer(**configuration)
+        if configuration:
+            producer.init_transactions()
+            producer.begin_transaction()
+        for value in values:
+            producer.produce(topic, value if isinstance(value, bytes) else json.dumps(value))
+        if configuration:
+            producer.commit_transaction()
+        assert producer.flush(30) == 0
+
+    def read(self, name):
+        topic = offsets_of(self.admin, [name])[name]
+        return [*read_ranges(self.settings, {(name, number): range(end) for number, end in topic.end.items()})]
+
+    def units(self):
+        return {message.key().decode() for message in self.read(self.settings.outcomes_topic)}
+
+    def progress(self):
+        return read_relay_progress(self.admin, self.settings, Clock().now())
+
+    def relay_to_end(self):
+        relay = Relay(self.settings, threading.Event(), stop_at_end=True)
+        relay.run()
+        return relay.publisher.tallies
+
+    @contextmanager
+    def relaying(self, **changes):
+        stop = threading.Event()
+        relay = Relay(self.settings.model_copy(update=changes), stop)
+        thread = threading.Thread(target=relay.run)
+        thread.start()
+        try:
+            yield relay
+        finally:
+            stop.set()
+            thread.join()
+
+
+@pytest.fixture
+def relayed(on_apache, monkeypatch):
+    monkeypatch.setattr(relay_module, "COMMIT_S", 0.3)
+    return Relayed(on_apache)
+
+
+def call(number, days_ago=10.0, **changed):
+    arm = ("control", "candidate")[number % 2]
+    at = time.time() - days_ago * DAY_S
+    return {
+        "type": "call",
+        "user": f"u{number}",
+        "arm": arm,
+        "at": at,
+        "ok": number % 4 == 0,
+        "prompt": PROMPT,
+    } | changed
+
+
+def test_a_record_counts_once_after_a_kill(relayed):
+    topic = relayed.source("calls", CALLS)
+    relayed.publish(topic, [*map(call, range(400)), {"type": "view"}], **{"transactional.id": topic})
+    with running(environment(relayed.settings), "relay", log=relayed.deployment.home / "relay.log"):
+        until(relayed.units)
+    relayed.relay_to_end()
+    Retry(relayed.settings).since(0)  # wherever the kill came, each record is now published at least twice
+
+    outcomes = relayed.read(relayed.settings.outcomes_topic)
+    assert len(outcomes) >= 800
+    assert len({message.value() for message in outcomes}) == 400
+    keys = [message.key().decode() for message in outcomes]
+    assert [message.partition() for message in outcomes] == murmur2_partition(keys, 2).tolist()
+
+    relayed.deployment.read_to_end("--close-windows")
+    facts = relayed.deployment.facts()
+    assert [(fact["exposures"], fact["outcomes"]) for fact in facts] == [(1, 1)] * 400
+    assert relayed.relay_to_end()[topic].records == 0
+
+
+def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, caplog):
+    topic = relayed.source("calls", CALLS)
+    renamed = [call(number, user=None, customer=f"u{number}") for number in (1, 2)]
+    relayed.publish(topic, [call(0), *renamed, f'{{"prompt": "{PROMPT}'.encode(), call(3)])
+    ends = offsets_of(relayed.admin, [topic])
+
+    tally = relayed.relay_to_end()[topic]
+    assert tally.dead_letters == {"events.0 has no unitId: user has no value": 2, "the value is not JSON": 1}
+    assert relayed.units() == {"u0", "u3"}
+    assert count_relay_dead_letters(relayed.admin, relayed.settings) == 3
+
+    relayed.source("calls", CALLS.replace("unitId: user,", "unitId: [user, customer],"))
+    retried = relayed.deployment.evidence("relay", "--retry")
+    assert retried.returncode == 4
+    assert f"{topic}: 3 records gave 2 exposures, 2 outcomes\n  1 dead letter: the value is not JSON" in retried.stdout
+    assert relayed.units() == {"u0", "u1", "u2", "u3"}
+    assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1
+
+    written = [*relayed.settings.topics, relay_dead_letter_topic(relayed.settings)]
+    values = [(message.key(), message.value(), message.headers()) for name in written for message in relayed.read(name)]
+    assert PROMPT not in f"{values}{caplog.text}{retried.stdout}{retried.stderr}"
+    assert offsets_of(relayed.admin, [topic]) == ends
+
+
+def test_a_failing_registry_pauses_only_its_sources(relayed):
+    calls = relayed.source("calls", CALLS)
+    shipped = (ROOT / "examples" / "sources" / "tickets.yaml").read_text()
+    tickets = relayed.source("tickets", shipped.partition("helpdesk.tickets\n")[2])
+    with registry_server() as server:
+        relayed.publish(tickets, [avro(server.url, ticket_schema(), ticket(number)) for number in range(9)])
+        relayed.publish(calls, [call(0)])
+        server.status = 503
+        with relayed.relaying(schema_registry_url=server.url) as relay:
+            until(lambda: relayed.units() == {"u0"})
+            until(lambda: "HTTP status 503" in relayed.progress().sources[1].trouble)
+            assert relayed.progress().sources[1].waiting == 9
+
+            server.status = None
+            until(lambda: len(relayed.units()) == 10)
+            port = reserved_port()
+            with (
+                serving_metrics(relayed.settings.model_copy(update={"web_port": port}), relay),
+                urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as page,
+            ):
+                metrics = page.read().decode()
+    assert f'evidence_relay_events_total{{kind="outcome",topic="{tickets}"}} 9.0' in metrics
+    assert f'evidence_relay_dead_letters_total{{topic="{tickets}"}} 0.0' in metrics
+
+
+def test_relays_share_partitions_and_follow_their_files(relayed):
+    first = relayed.source("calls", CALLS, partitions=4)
+    with relayed.relaying() as one, relayed.relaying() as other:
+        until(lambda: len(one.partitions) == len(other.partitions) == 2)
+        relayed.publish(first, map(call, range(50)))
+        until(lambda: len(relayed.units()) == 50)
+
+        second = relayed.source("more", CALLS)
+        (relayed.settings.sources / "calls.yaml").unlink()
+        relayed.publish(second, [call(50)])
+        until(lambda: len(relayed.units()) == 51)
+        until(lambda: [source.topic for source in relayed.progress().sources] == [second])
+    assert len(relayed.read(relayed.settings.outcomes_topic)) == 51
+
+
+def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
+    deployment = relayed.deployment
+    topic = relayed.source("calls", CALLS.replace("call}", "[call, view]}", 1), partitions=1)
+    relayed.publish(topic, [call(0, type="view"), call(0, days_ago=9.9)])
+
+    # The relay stops after the exposure, ten days ago. Meanwhile services publish today's events themselves.
+    monkeypatch.setattr(relay_module, "BATCH", 1)
+    stop = threading.Event()
+    relay = Relay(relayed.settings, stop)
+    monkeypatch.setattr(stop, "is_set", lambda: relay.publisher.tally(topic).records > 0)
+    relay.run()
+    producer = deployment.producer()
+    for number in range(1, 9):
+        event = {
+            "event": "e",
+            "flagKey": "route",
+            "assignmentUnit": "user",
+            "unitId": f"u{number}",
+            "variation": "control",
+        }
+        producer.produce(relayed.settings.exposures_topic, json.dumps(event), event["unitId"])
+    producer.flush(30)
+
+    deployment.read_to_end()
+    assert deployment.facts() == []
+    status = look(relayed.settings, Clock().now())
+    assert status.problems[0].text.startswith(f"The relay is 10 d behind in {topic}: 1 records wait")
+
+    relayed.relay_to_end()
+    deployment.read_to_end()
+    assert [(fact["unit_id"], fact["outcomes"]) for fact in deployment.facts()] == [("u0", 1)]
+
+    retire(relayed.settings)
+    assert relayed.progress() is None
+
+
+def test_the_guide_leads_from_a_topic_to_a_readout(apache, settings_for, tmp_path):
+    page = docs("relay")
+    settings = settings_for(apache.bootstrap)
+    names = {name: value for name, value in environment(settings).items() if name.endswith(("TOPIC", "GROUP"))}
+    variables = names | {"EVIDENCE_WEB_PORT": "0"}
+    terminal = Terminal(tmp_path, variables, replaced={"localhost:9092": apache.bootstrap})
+
+    admin = await_brokers(settings.librdkafka())
+    admin.create_topics([NewTopic("tracking", 1, 1)])["tracking"].result()
+    producer = Producer({**settings.librdkafka(), **RELIABLE})
+    for number in range(2_000):
+        viewed = {"experiment": "answer_model", "variant": ("control", "candidate")[number % 2]}
+        closed = {
+            "status": "solved" if number // 2 % 10 < (6, 8)[number % 2] else "escalated",
+            "cost_cents": 12 + number // 2 % 3,
+        }
+        for step, (name, properties) in enumerate((("Experiment Viewed", viewed), ("Ticket Closed", closed))):
+            at = format_time(parse_time("2026-06-07T00:00:00Z") + (number + step) * 30 * 10**6)
+            record = {"event": name, "messageId": f"{'vt'[step]}{number}", "userId": f"user_{number}", "timestamp": at}
+            producer.produce("tracking", json.dumps(record | {"properties": properties}))
+    producer.flush(30)
+
+    session = [*exchanges("", page)]
+    rehearse(terminal, session[:2])
+    for file, block in zip(("sources/tracking.yaml", "flags/answer_model.yaml"), blocks("", "yaml", page), strict=True):
+        (tmp_path / file).parent.mkdir()
+        (tmp_path / file).write_text(block.text)
+    rehearse(terminal, session[2:])
+
+    source = tmp_path / "sources" / "tracking.yaml"
+    source.write_text(
+        source.read_text()
+        .replace("properties.cost_cents", "properties.cost_cent")
+        .replace("escalated: false", "x: false")
+    )
+    (tmp_path / "flags" / "answer_model.yaml").unlink()
+    trial = terminal.type("evidence relay --try 20; echo exit $?")
+    assert "exposure; a worker would refuse it: unknown_flag" in trial
+    assert "events.1.fields.cost: properties.cost_cent matches nothing; did you mean properties.cost_cents?" in trial
+    assert "events.1.fields.solved: properties.status has a value that map lacks, in 5 of the records" in trial
+    assert trial.endswith("exit 1\n")
+
+
+def test_the_pages_list_every_metric_and_show_a_valid_file():
+    page = docs("relay")
+    assert [name for name, metric in RELAY_METRICS.items() if f"`{name}`" not in page or metric.help not in page] == []
+    [block] = blocks("", "yaml", docs("source-files"))
+    assert read_source_file(block.text, "tickets.yaml")[1] == []
+
+
+def test_the_manifests_are_valid():
+    deployment, monitor = yaml.safe_load_all((ROOT / "deploy" / "kubernetes" / "relay.yaml").read_text())
+    assert_valid(deployment)
+    assert_valid(monitor)
+    pod = deployment["spec"]["template"]
+    assert pod["metadata"]["labels"][monitor["spec"]["jobLabel"]] == "evidence-relay"  # as the alert calls it
+    assert pod["spec"]["containers"][0]["ports"] == [{"name": "web", "containerPort": PORT}]
