@@ -47,7 +47,7 @@ class LocalWorker:
         settings = self.settings
         release = version("evidence-pipeline")
         lake_id = open_lake(self.storage, lambda: uuid4().hex)
-        topics = {kind: beginning(topic, NO_TOPIC, 0) for kind, topic in zip(KINDS, settings.topics, strict=True)}
+        topics = {str(kind): beginning(topic, NO_TOPIC, 0) for kind, topic in zip(KINDS, settings.topics, strict=True)}
         newest = take_over(self.storage, 0, version=release, clock=self.clock, new_id=self.new_id)
         self.manifest = newest or first_manifest(
             partition=0, lake_id=lake_id, group=settings.group, version=release, topics=topics
