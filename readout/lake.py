@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
 
 import duckdb
 import numpy as np
@@ -26,16 +25,11 @@ from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import PHASE, Population
 from sinks.population.traffic import ALWAYS
+from sinks.query.session import configure_for_entries
 from sinks.query.snapshot import longest_window_of
 from sinks.storage import location_of, open_storage
 from sinks.views import reading
 from sinks.warehouse.views import add_tables
-
-_SETTINGS: Final = """
-    SET memory_limit = '900MB';  -- beyond it, DuckDB spills to disk
-    SET streaming_buffer_size = '100MB';  -- so that it keeps working while Python takes the entries
-    SET preserve_insertion_order = false;
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +51,7 @@ def observe(
     """
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
-        connection.execute(_SETTINGS)
+        configure_for_entries(connection)
         if newer:
             tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
             add_tables(connection, location_of(lake), tables)
@@ -73,6 +67,7 @@ def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:
     """Return what version 0.0.2 observed when it saved a readout: the facts of then, under the flag file of then."""
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
+        configure_for_entries(connection)
         # As if all events had been deleted, so that the facts stand in for them.
         connection.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
         history = History.read(connection, saved.flag_key).as_of(saved.contract_version)
@@ -107,8 +102,8 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
         return replace(observed, units=_count_units(connection, history))
 
     attributes = choose_attributes(connection, contract)
-    segments = choose_names(connection, contract, attributes)
-    population = Population(connection, history, observed.phase, contract.control, attributes, segments)
+    segments = choose_names(connection, history, attributes)
+    population = Population(connection, history, observed.phase, contract.control, attributes, segments=segments)
     groups = population.groups()
     entered = entry_span([*groups.values()])
     losses, gaps = records.read_losses(population, entered)

@@ -58,7 +58,7 @@ ORDER BY time"""
 
 _UNITS: Final = """\
 WITH readings AS (  -- each once, however often it was sent
-  SELECT DISTINCT unit_id, variation, event_time, {reading} AS value
+  SELECT DISTINCT unit_id, variation, event_time, checksum, {reading} AS value
   FROM all_events
   WHERE flag_key = {flag} AND event = {event}
 ), units AS (  -- so far: the metric windows of some units are still open
@@ -195,7 +195,7 @@ class SegmentHarm(Detector[SegmentRule]):
             flag=literal(signal.flag_key),
             event=literal(metric.event),
             reading=reading_of(metric),
-            value=as_counted(metric, aggregated(metric.aggregate, "value")),
+            value=as_counted(metric, aggregated(metric.aggregate, "value", "checksum")),
             window=metric.window_us // 1_000_000,
             attribute=literal(self.rule.attribute),
             segment=literal((signal.segment or "").partition("=")[2]),

@@ -27,7 +27,7 @@ from contracts.changes import epochs, undecided
 from contracts.dead_letters import REASONS
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable
 from contracts.fates import MARKS, UNJOINED_REASONS
-from contracts.flags import Metric
+from contracts.flags import DIMENSIONS, Metric
 from contracts.times import to_datetime
 from sinks.committing.commit import MARKER
 from sinks.committing.lineage import read_lake
@@ -244,7 +244,8 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     with_flag_views: bool,
 ) -> None:
     queries = {table: _table_query(place, table, snapshot) for table in TABLES}
-    queries["facts"] = f"SELECT * FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    unsaid = ", ".join(f"nullif({name}, '') AS {name}" for name in DIMENSIONS)  # the files' columns cannot be null
+    queries["facts"] = f"SELECT * REPLACE ({unsaid}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
     views = {table: table for table in TABLES} | {"facts": "source.facts"}
 
     connection.execute("CREATE SCHEMA source")

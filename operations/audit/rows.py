@@ -170,6 +170,7 @@ def _is_excluded(segments: Sequence[str], contract: Contract) -> bool:
 
 def _metrics(outcomes: Sequence[AuditedEvent], opener: AuditedEvent, contract: Contract) -> dict[str, float]:
     """Return each metric that has outcomes in its own window, which begins with the opener's."""
+    outcomes = sorted(outcomes, key=lambda event: (event.event_time, event.checksum or 0))
     metrics = {}
     for metric in contract.fact_metrics:
         events = [

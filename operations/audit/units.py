@@ -121,6 +121,7 @@ def compare_units(
                 for row in (*joined.unjoined, *found["unjoined"]):
                     row["reason"] = {"no_exposure": "outside_window"}.get(row["reason"], row["reason"])
             _allow_former_drift(joined.facts, joined.events, found["facts"], history.contracts)
+            _allow_former_order(joined.facts, joined.events, found["facts"], history.contracts)
             for table in _KEYS:
                 expected, rows_found = (
                     history.kept(flag_key, table, some) for some in (getattr(joined, table), found[table])
@@ -175,6 +176,30 @@ def _allow_former_drift(
         if planned is not None and reported - {None, planned}:
             fact["flags"] = sorted({*fact["flags"], "route_drift"}, key=MARKS.index)
             fact["clean"] = False
+
+
+def _allow_former_order(
+    facts: Sequence[TableRow], events: Sequence[TableRow], stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
+    stored_metrics = {_KEYS["facts"](row): row["metrics"] for row in stored}
+    for fact in facts:
+        found = stored_metrics.get(_KEYS["facts"](fact), fact["metrics"])
+        if found == fact["metrics"]:
+            continue
+        window = (fact["variation"], fact["window_start"], "outcome")
+        outcomes = [row for row in events if (row["variation"], row["window_start"], row["kind"]) == window]
+        for metric in contracts[fact["contract_version"]].fact_metrics:
+            values = [
+                row["values"][metric.field]
+                for row in outcomes
+                if row["event"] == metric.event and metric.field in row["values"] and not row["mismatched"]
+                if row["event_time"] < fact["window_start"] + metric.window_us
+            ]
+            if values and metric.aggregate in {"first", "last"}:
+                former = values[0] if metric.aggregate == "first" else values[-1]
+                if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
+                    fact["metrics"][metric.name] = found[metric.name]
 
 
 def _compare(

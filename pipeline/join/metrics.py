@@ -17,9 +17,9 @@ import pyarrow as pa
 
 from contracts.aggregates import Aggregate
 from contracts.flags import Contract, Metric
-from sinks.formats.arrays import Coded, Integers, entries, offsets, times
+from sinks.formats.arrays import Coded, Integers, entries, is_shared, offsets, times
 
-OF_OUTCOMES: Final = ["event", "event_time", "values"]
+OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values"]
 """The columns that metrics need of outcomes."""
 
 Numbers = npt.NDArray[np.float64]
@@ -62,7 +62,8 @@ class FactMetrics:
         self._start = start
         self._cells = _Cells(contract)
         self._readings = [_Readings(np.empty(0, np.int64), np.empty(0))]
-        self._ranks = [np.empty(0, np.int64)]  # of the outcome behind each reading
+        self._outcomes = [np.empty(0, np.int64)]  # the number of the outcome behind each reading
+        self._places = [np.empty((3, 0), np.int64)]  # rank, checksum and time of each outcome
 
     def add(self, outcomes: pa.Table, window: Integers, rank: Integers) -> None:
         """Add outcomes, given the window of each and its rank among all events by event time."""
@@ -73,7 +74,11 @@ class FactMetrics:
         event = self._contract.at(window).paired(Coded.of(outcomes["event"]))
         source = event.at(fields.outcome).paired(fields.name)  # contract, event and field decide who reads a value
         readers_by_source = [self._cells.readers(*combination) for combination in source.values]
-        since_start = (times(outcomes["event_time"]) - self._start[window])[fields.outcome]
+        time = times(outcomes["event_time"])
+        since_start = (time - self._start[window])[fields.outcome]
+
+        first_number = sum(places.shape[1] for places in self._places)
+        self._places.append(np.stack([rank, outcomes["checksum"].fill_null(0).to_numpy(), time]))
 
         # Each pass serves one reader of every source, so one pass is enough unless two metrics read the same field.
         for readers in zip_longest(*readers_by_source, fillvalue=_NO_READER):
@@ -85,7 +90,7 @@ class FactMetrics:
             outcome = fields.outcome[counted]
             cell = self._cells.number(window[outcome], positions[source.codes[counted]])
             self._readings.append(_Readings(cell, fields.value[counted]))
-            self._ranks.append(rank[outcome])
+            self._outcomes.append(first_number + outcome)
 
     @cached_property
     def maps(self) -> pa.MapArray:
@@ -107,17 +112,18 @@ class FactMetrics:
         return pa.MapArray.from_arrays(offsets(window, len(self._start)), names, pa.array(values))
 
     def _take_readings(self) -> _Readings:
-        """Return all readings by event time, and free their pieces.
+        """Return all readings by event time, those of one time by checksum, and free their pieces.
 
         `first` and `last` need this order, and sums in another order would differ in their last digits between runs.
         """
         cell = np.concatenate([piece.cell for piece in self._readings])
         value = np.concatenate([piece.value for piece in self._readings])
-        rank = np.concatenate(self._ranks)
+        place = _number_in_order(*np.concatenate(self._places, axis=1))[np.concatenate(self._outcomes)]
         self._readings.clear()
-        self._ranks.clear()
+        self._outcomes.clear()
+        self._places.clear()
 
-        order = np.argsort(rank, kind="stable")
+        order = np.argsort(place, kind="stable")
         return _Readings(cell[order], value[order])
 
 
@@ -162,6 +168,21 @@ class _Cells:
         first_metric = self._contract.at(window).numbers(self._first_metric.__getitem__)
         position = cell - self._first_cell[window]
         return Coded(first_metric + position, self.metrics)
+
+
+def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Integers:
+    """Return the place of each outcome by time and checksum.
+
+    The rank orders those of one time by their bytes, so that `true` would always come after `false`. Readouts have no
+    bytes, and use the checksum too.
+    """
+    order = np.argsort(rank, kind="stable")
+    tied = np.flatnonzero(is_shared(time[order]))
+    order[tied] = order[tied][np.lexsort((checksum[order[tied]], time[order[tied]]))]
+
+    place = np.empty_like(order)
+    place[order] = np.arange(len(order))
+    return place
 
 
 def _fields_of(outcomes: pa.Table) -> _Fields:

@@ -70,8 +70,8 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if values.calls is None:
         ladder = _ladder(total, weights, quantile, _effective_size(weights))
     else:
-        calls = values.calls.take(np.arange(len(values.total))[rows][has_value])
-        ladder = _ladder_of_calls(calls, weights, quantile)
+        calls = values.calls[rows] if isinstance(rows, slice) else values.calls.take(rows)
+        ladder = _ladder_of_calls(calls if has_value.all() else calls.filter(has_value), weights, quantile)
     return Sample(_quantile_arm(ladder, weights), units, read, known, ladder, may_be_negative or ladder[0] < 0)
 
 
@@ -126,16 +126,17 @@ def _ladder(values: Floats, weights: Floats, quantile: float, effective_size: fl
 def _ladder_of_calls(calls: pa.ListArray, weights: Floats, quantile: float) -> list[float]:
     """Return the same over single calls. Those of one unit are alike, so they count as fewer."""
     values = calls.flatten().to_numpy()
-    unit = pc.list_parent_indices(calls).to_numpy()
-    estimate = weighted_quantile(values, weights[unit], np.array(quantile))
+    size = pc.list_value_length(calls).to_numpy()
+    call_weights = np.repeat(weights, size)
+    estimate = weighted_quantile(values, call_weights, np.array(quantile))
 
-    size = np.bincount(unit).astype(float)
-    below = _mean(np.bincount(unit, values <= estimate).astype(float), size, weights)
+    calls_below = np.add.reduceat(values <= estimate, np.cumsum(size) - size, dtype=np.int32)
+    below = _mean(calls_below.astype(float), size.astype(float), weights)
     effective_size = _effective_size(weights)
     if below and below.variance:
         independent = below.value * (1 - below.value) / (below.variance / below.count)
-        effective_size = min(independent, _effective_size(weights[unit]))
-    return _ladder(values, weights[unit], quantile, effective_size)
+        effective_size = min(independent, _effective_size(call_weights))
+    return _ladder(values, call_weights, quantile, effective_size)
 
 
 def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:

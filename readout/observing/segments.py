@@ -10,7 +10,7 @@ from contracts.flags import Contract
 from readout.observing.sources import attribute_names
 from sinks.formats.arrays import Integers
 from sinks.population.cohort import Cohort
-from sinks.population.entries import NamedSegments
+from sinks.population.history import History
 
 _MOST_ATTRIBUTES: Final = 8
 """That form segments, if the flag file lists none."""
@@ -19,7 +19,7 @@ _MOST_NAMES: Final = 8
 """Of exposures' `segments`."""
 
 _SAMPLE: Final = 500_000
-"""Facts that are enough to compare these; of a larger lake, up to twice as many are sampled."""
+"""Calls that are enough to find the most frequent of these."""
 
 _MOST_VALUES: Final = 20
 """Of one attribute."""
@@ -61,27 +61,26 @@ def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract)
     return [name for name, repeats in names.items() if repeats and name not in units][:_MOST_ATTRIBUTES]
 
 
-def choose_names(connection: duckdb.DuckDBPyConnection, contract: Contract, attributes: Sequence[str]) -> NamedSegments:
+def choose_names(connection: duckdb.DuckDBPyConnection, history: History, attributes: Sequence[str]) -> list[str]:
     """Return the most frequent names in `segments`, except those that decide who takes part or repeat an attribute."""
-    [(facts,)] = connection.execute(
-        "SELECT count(*) FROM source.facts WHERE flag_key = ?", [contract.flag_key]
-    ).fetchall()
-    one_in = max(facts // _SAMPLE, 1)
+    contract = history.contract
+    if not history.traffic.has_segments:
+        return []
     parameters = {
         "flag_key": contract.flag_key,
         "attributes": [*attributes, ""],  # an empty list would have no type
         "left_out": [*contract.exclusions, contract.eligible_segment or ""],
-        "one_in": one_in,
+        "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE, 1),
         "most": _MOST_NAMES,
     }
-    return NamedSegments([name for (name,) in connection.execute(_NAMES, parameters).fetchall()], one_in)
+    return [name for (name,) in connection.execute(_NAMES, parameters).fetchall()]
 
 
 def find_segments(cohort: Cohort) -> list[Members]:
     """Return the segments of a cohort; those of one attribute are in order of size, the largest first."""
     query = cohort.groups.control.entries.query
     by_attribute = (members for attribute in query.attributes for members in _by_value(cohort, attribute))
-    return [*by_attribute, *_by_name(cohort, query.segments.names)]
+    return [*by_attribute, *_by_name(cohort, query.segments)]
 
 
 def _by_value(cohort: Cohort, attribute: str) -> Iterator[Members]:
@@ -99,15 +98,14 @@ def _by_name(cohort: Cohort, names: Sequence[str]) -> list[Members]:
     """Return the named segments, which may overlap, and the units in none. One that has all units is no segment."""
     if not names:
         return []
-    sampled = [group["is_sampled"] for group in cohort.groups]
-    units = sum(map(np.count_nonzero, sampled))
+    units = sum(map(len, cohort.groups))
     masks = {name: [group.is_in(name) for group in cohort.groups] for name in names}
     masks = {name: own for name, own in masks.items() if 0 < sum(map(np.count_nonzero, own)) < units}
     if not masks:
         return []
 
     in_any = [np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
-    masks[_NO_VALUE] = [is_sampled & ~is_named for is_sampled, is_named in zip(sampled, in_any, strict=True)]
+    masks[_NO_VALUE] = [~is_named for is_named in in_any]
     segments = [Members(_NAMED, name, [*map(np.flatnonzero, own)]) for name, own in masks.items()]
     return sorted(filter(_size, segments), key=_size, reverse=True)
 

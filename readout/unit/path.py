@@ -20,6 +20,7 @@ from readout.unit.words import CAVEATS, NO_FLAG, OUTAGE, caveats, why_not
 from sinks.committing.lineage import newest_manifests
 from sinks.population.history import History, flag_keys
 from sinks.query.duplicates import UNIT_EVENT_KEY
+from sinks.query.session import configure_for_entries
 from sinks.storage import open_storage
 from sinks.views import query_unit, reading
 
@@ -81,6 +82,7 @@ def _records_by_flag(unit: str, connection: duckdb.DuckDBPyConnection) -> dict[s
 def _under_flag(unit: str, flag_key: str, rows: Sequence[Row], connection: duckdb.DuckDBPyConnection) -> UnderFlag:
     records = msgspec.convert(rows, list[RecordOfUnit])
     windows = _rows(connection, _WINDOWS, unit=unit)
+    configure_for_entries(connection)
     history = History.read(connection, flag_key)
     lengths = {each.contract.version: _span(each.contract.window_us) for each in history.versions}
     ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in windows]
@@ -155,9 +157,9 @@ def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
         return rows
     match metric.aggregate:
         case "last":
-            return [max(rows, key=lambda row: (row["time"], value(row)))]
+            return [max(rows, key=lambda row: (row["time"], row["tiebreak"]))]
         case "first":
-            return [min(rows, key=lambda row: (row["time"], value(row)))]
+            return [min(rows, key=lambda row: (row["time"], row["tiebreak"]))]
         case "any" | "happened" | "max":
             return [max(rows, key=value)]
         case "all" | "min":

@@ -25,7 +25,8 @@ WITH found AS (
     UNION ALL BY NAME
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
-        confirmed, row_number() OVER (PARTITION BY $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy
+        confirmed, row_number() OVER (PARTITION BY $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy,
+        (hash(unit_id, $unit_event_key) >> 33)::INTEGER AS flagless_checksum
     FROM unit_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
@@ -37,6 +38,7 @@ judged AS (
     -- Of the copies of an event, metrics read the first.
     SELECT
         *,
+        coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in sinks/query/metrics.sql
         fate <> 'refused' AND reason IS DISTINCT FROM 'duplicate' AND NOT coalesce(
             is_copy,
             coalesce(event_id, checksum::VARCHAR) IS NOT NULL AND row_number() OVER (

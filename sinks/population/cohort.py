@@ -8,7 +8,6 @@ from typing import Generic, NamedTuple, TypeVar
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from contracts.aggregates import traits
 from contracts.durations import DAY, HOUR, MINUTE
@@ -46,13 +45,16 @@ class Values:
     """NaN without a value."""
     size: Floats | None = None
     """The denominator of a ratio, or the number of calls; None for 1."""
+    is_per_call: bool = False
     calls: pa.ListArray | None = None
-    """The single values, if the metric compares calls."""
+    """The single values of a metric that compares calls, if a quantile or a view needs them."""
+    lacking: npt.NDArray[np.float32] | None = None
+    """The share of the unit's events that lack the metric's field; NaN without events. None if that does not matter."""
 
     @property
     def means(self) -> Floats:
         """Each unit's value; for a metric that compares calls, their mean."""
-        return self.total if self.calls is None or self.size is None else self.total / np.maximum(self.size, 1)
+        return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,11 +195,13 @@ class Cohort:
 
 def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
     """Return a metric for the units of a group."""
-    column = group[group.entries.metric_columns[metric.name]]
+    total = group.summary(metric.name)
+    is_read = ~np.isnan(total)
+    values = Values(is_due, is_read, total, lacking=group.summary(metric.name, "_lacking"))
     if metric.per_call:
-        return _per_call(is_due, column)
-    is_read = ~np.isnan(column)
-    return Values(is_due, is_read, column if metric.missing is None else np.where(is_read, column, metric.missing))
+        size = np.nan_to_num(group.summary(metric.name, "_size").astype(float))
+        return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
+    return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
 
 
 def _merged(spans: Sequence[Span]) -> list[Span]:
@@ -218,13 +222,6 @@ def is_awaited(metric: Metric) -> bool:
 def _time_to_settle(metric: Metric) -> int:
     """Return how long after its entry a unit's value so far can be compared, in µs."""
     return min(metric.window_us, DAY if is_awaited(metric) else HOUR)
-
-
-def _per_call(is_due: Booleans, calls: pa.ListArray) -> Values:
-    unit = pc.list_parent_indices(calls).to_numpy()
-    size = np.bincount(unit, minlength=len(calls)).astype(float)
-    total = np.bincount(unit, calls.flatten().to_numpy(), minlength=len(calls))
-    return Values(is_due, size > 0, np.where(size > 0, total, np.nan), size, calls)
 
 
 def _divide(numerator: Values, denominator: Values) -> Values:

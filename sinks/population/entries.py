@@ -4,60 +4,24 @@ A unit enters at its first exposure, whichever metric window of the join that be
 (intention to treat), and keeps the events of every variation it was exposed to.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Any, Final, Self
+from typing import Any, Self
 
 import duckdb
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.flags import Contract, Metric, unit_kind
 from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.population.entry_query import EntryQuery, EntryReader, Progress, no_progress
 from sinks.population.history import History
-from sinks.population.routes import drift_condition, route_tests
 from sinks.population.threads import map_in_threads
-from sinks.population.traffic import ALWAYS, Span
-from sinks.query.metrics import EventName, Source, sources_of
-from sinks.query.templates import render
+from sinks.population.traffic import Span
 
 Percentages = npt.NDArray[np.uint8]
-
-_BATCH: Final = 500_000
-
-
-@dataclass(frozen=True, slots=True)
-class NamedSegments:
-    """Which of the `segments` of exposures to read."""
-
-    names: Sequence[str] = ()
-    """At most eight."""
-    one_in: int = 1
-    """They are read for a sample of the units. Facts lack them, and a join of ten million takes 12 s and 800 MB."""
-
-
-@dataclass(frozen=True, slots=True)
-class EntryQuery:
-    """Which entries to read."""
-
-    scopes: Mapping[str, Sequence[Span]]
-    """By name; at most eight. A unit has one entry in each scope in which it was exposed."""
-    variations: Sequence[str]
-    """Those that are compared."""
-    unit: str | None = None
-    """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
-    attributes: Sequence[str] = ()
-    segments: NamedSegments = NamedSegments()
-    by_unit: Collection[EventName] = ()
-    """The events that may name no flag."""
-    events_since: int = 0
-    """Earlier events were deleted; their facts stand in for them."""
-    with_ids: bool = False
-    only: str | None = None
-    """The ID of an assigned unit, to read no others."""
 
 
 @dataclass(frozen=True)
@@ -72,19 +36,19 @@ class Entries:
     metric_columns: Mapping[str, str]
 
     @classmethod
-    def read(cls, connection: duckdb.DuckDBPyConnection, history: History, query: EntryQuery) -> Self:
-        sources = _sources(history, query)
-        # DuckDB cannot estimate the open events, and would build its hash tables from the larger side of a join.
-        # It would also share scans of the same files, which then read the columns of all.
-        connection.execute("SET disabled_optimizers = 'build_side_probe_side,common_subplan'")
-        try:
-            batches = connection.sql(_sql(history, query, sources)).to_arrow_reader(_BATCH)
-            unordered = _collect(batches)
-        finally:
-            connection.execute("RESET disabled_optimizers")
+    def read(
+        cls,
+        connection: duckdb.DuckDBPyConnection,
+        history: History,
+        query: EntryQuery,
+        progress: Progress = no_progress,
+    ) -> Self:
+        reader = EntryReader(connection, history, query, progress)
+        unordered = _collect(reader.read())
 
-        order, variations = _find_order(_as_array(unordered.pop("variation")), unordered["entered_at"].to_numpy())
-        names = {column.metric.name: column.name for source in sources for column in source.columns}
+        variation = Coded(unordered.pop("variation").to_numpy(), reader.variations)
+        order, variations = _find_order(variation, unordered["entered_at"].to_numpy())
+        names = {column.metric.name: column.name for column in reader.columns}
         return cls(query, _in_order(unordered, order), variations, names)
 
     def group(self, variation: str, scope: str) -> "Group":
@@ -127,11 +91,20 @@ class Group:
         values: Coded = self[f"attribute_{self.entries.query.attributes.index(name)}"]
         return values
 
+    def id_hashes(self, name: str) -> npt.NDArray[np.uint64]:
+        """Return the hash of an ID attribute at entry; 0 without it."""
+        hashes: npt.NDArray[np.uint64] = self[f"id_{self.entries.query.ids.index(name)}"]
+        return hashes
+
     def is_in(self, segment: str) -> Booleans:
-        """Return which units were in a segment at entry; only those with `is_sampled` can be."""
-        bit = 1 << self.entries.query.segments.names.index(segment)
-        is_member: Booleans = (self["segment_bits"] & bit > 0) & self["is_sampled"]
+        """Return which units were in a segment at entry."""
+        is_member: Booleans = self["segment_bits"] & (1 << self.entries.query.segments.index(segment)) > 0
         return is_member
+
+    def summary(self, metric: str, part: str = "") -> Any:  # noqa: ANN401 - the type depends on the column
+        """Return a column of `Column.summaries`, such as the part `_size`; None if the metric has no such column."""
+        column = self.entries.metric_columns[metric] + part
+        return self[column] if column in self.entries.columns else None
 
     def ran(self, variation: str, window: int) -> Percentages:
         """Return how many of each unit's calls in a metric window ran a variation's route."""
@@ -139,71 +112,13 @@ class Group:
         return percentages
 
 
-def _sources(history: History, query: EntryQuery) -> list[Source]:
-    """Return the sources of the unit's metrics; the first one has the lake's events."""
-    metrics = {
-        metric.name: metric
-        for metric in history.contract.all_metrics
-        if isinstance(metric, Metric) and metric.unit == query.unit
-    }
-    sources = sources_of(metrics, [version.contract for version in history.versions], query.by_unit)
-    own = [source for source in sources if source.unit == query.unit]
-    events = next((source for source in own if source.table is None), Source("events_source", query.unit, None, ()))
-    return [events, *(source for source in own if source.table)]
-
-
-def _sql(history: History, query: EntryQuery, sources: Sequence[Source]) -> str:
-    contract, traffic = history.contract, history.traffic
-    windows = {metric.window_us for metric in contract.all_metrics if metric.unit == query.unit} | {contract.window_us}
-    named_units = {name for name in traffic.unit.values if name}
-    offline = history.during(["offline"])
-    first_entry = min((span.since for spans in query.scopes.values() for span in spans), default=ALWAYS.until)
-    return render(
-        "population/entries.sql",
-        flag_key=contract.flag_key,
-        contract=contract,
-        sources=sources,
-        scopes=query.scopes.values(),
-        offline=offline,
-        has_outages=any(first_entry < span.since and span.until < ALWAYS.until for span in offline),
-        windows=sorted(windows),
-        longest_window=max(windows),
-        routes=[*route_tests(contract, query.variations, traffic)],
-        has_drifted=drift_condition(contract, traffic),
-        attributes=query.attributes,
-        segments=query.segments,
-        other_units=sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
-        has_old_events=traffic.unit.where(lambda name: name is None).any(),
-        uses_facts=query.unit is None,
-        same_eligibility=[*_same_eligibility(history, query.attributes)],
-        with_ids=query.with_ids or query.unit is not None,
-        only=query.only,
-        variations=sorted({*contract.variations, *filter(None, traffic.variation.values)}),
-        events_since=query.events_since,
-    )
-
-
-def _same_eligibility(history: History, attributes: Sequence[str]) -> Iterator[str]:
-    """Yield the versions whose facts exclude the same units as the current flag file, and keep these attributes."""
-
-    def eligibility(contract: Contract) -> tuple[object, ...]:
-        return contract.unit, contract.eligible_segment, set(contract.exclusions)
-
-    for version in history.versions:
-        kept = version.contract.attributes
-        has_attributes = kept is None or set(attributes) <= set(kept)
-        if has_attributes and eligibility(version.contract) == eligibility(history.contract):
-            yield version.contract.version
-
-
-def _collect(batches: pa.RecordBatchReader) -> dict[str, pa.ChunkedArray]:
+def _collect(slices: Iterable[pa.Table]) -> dict[str, pa.ChunkedArray]:
     """Return the columns; texts other than IDs become dictionary codes as they come, which saves most of the memory."""
-    chunks: dict[str, list[pa.Array]] = {field.name: [] for field in batches.schema}
-    empty = pa.RecordBatch.from_pylist([], batches.schema)
-    for batch in (batch for part in ([empty], batches) for batch in part):
-        for name, column in zip(batch.column_names, batch.columns, strict=True):
-            is_category = pa.types.is_string(column.type) and not name.endswith("_id")
-            chunks[name].append(column.dictionary_encode() if is_category else pa.concat_arrays([column]))
+    chunks: dict[str, list[pa.Array]] = {}
+    for table in slices:
+        for name, column in zip(table.column_names, table.columns, strict=True):
+            array = pa.concat_arrays([pa.array([], column.type), *column.chunks])  # DuckDB's buffers have spare room
+            chunks.setdefault(name, []).append(array.dictionary_encode() if name.startswith("attribute_") else array)
     return {name: pa.chunked_array(parts) for name, parts in chunks.items()}
 
 

@@ -1,6 +1,6 @@
 """How far the rows that metrics read are complete, and from when on they are still there."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -14,7 +14,6 @@ from sinks.population.history import History
 from sinks.population.silences import find_silences
 from sinks.population.traffic import ALWAYS, Span
 from sinks.query.metrics import EventName, is_same_question, names_alone
-from sinks.query.sql_text import literal
 from sinks.warehouse.views import read_tables, relation
 
 _PARTITIONS: Final = """
@@ -34,11 +33,19 @@ _PARTITIONS: Final = """
     FULL JOIN closed USING (partition)
 """
 
-_EVENTS: Final = """(
-    SELECT event_time FROM unit_events WHERE event = {event}
-    UNION ALL
-    SELECT event_time FROM source.records WHERE flag_key = {flag} AND kind = 'outcome' AND event = {event}
-)"""
+_DAYS: Final = f"""
+    -- Only whether a day has rows matters, so it does no harm that decided records may still be in a segment.
+    WITH delivered AS (
+        SELECT event, event_time FROM unit_events
+        UNION ALL
+        SELECT event, event_time FROM events WHERE flag_key = $flag_key AND kind = 'outcome'
+        UNION ALL
+        SELECT event, event_time FROM unjoined WHERE flag_key = $flag_key AND kind = 'outcome'
+        UNION ALL
+        SELECT event, event_time FROM source.segments WHERE flag_key = $flag_key AND kind = 'outcome'
+    )
+    SELECT event, epoch_us(event_time) // {DAY}, count(*) FROM delivered GROUP BY ALL
+"""  # noqa: S608 - a number
 
 _WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
 
@@ -76,11 +83,6 @@ class Horizon:
             [flag_key],
         ).fetchall()
         by_unit = {*connection.sql(names_alone("unit_events")).fetchall()}
-        missing_days = {
-            metric.name: _find_missing_days(connection, metric, history)
-            for metric in history.contract.all_metrics
-            if isinstance(metric, Metric) and metric.window_us > DAY and metric.reads != "guardrail"
-        }
         return cls(
             by_partition=_complete_until(connection, history),
             watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
@@ -89,7 +91,7 @@ class Horizon:
             events_since=events_since or 0,
             facts_since=facts_since or 0,
             by_unit=by_unit,
-            missing_days=missing_days,
+            missing_days={name: _find_missing_days(rows, history) for name, rows in _rows_by_day(connection, history)},
         )
 
     def known_until(self, metric: Metric, partitions: Integers) -> Integers | int:
@@ -134,16 +136,23 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> 
     return until
 
 
-def _find_missing_days(connection: duckdb.DuckDBPyConnection, metric: Metric, history: History) -> list[Span]:
-    """Return the days with traffic but without rows, of a source that delivers daily. Weekends may have none."""
-    source = (
-        relation(metric)
-        if metric.table
-        else _EVENTS.format(event=literal(metric.event), flag=literal(history.contract.flag_key))
-    )
-    query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {source} GROUP BY 1"  # noqa: S608 - escaped
-    by_day = dict(connection.sql(query).fetchall())
+def _rows_by_day(connection: duckdb.DuckDBPyConnection, history: History) -> Iterator[tuple[str, dict[int, int]]]:
+    """Yield each metric with a window of over a day, and how many rows its source has on each day since 1970."""
+    metrics = [each for each in history.contract.all_metrics if isinstance(each, Metric) and each.window_us > DAY]
+    of_events = []
+    if any(metric.reads == "outcome" for metric in metrics):
+        of_events = connection.execute(_DAYS, {"flag_key": history.contract.flag_key}).fetchall()
 
+    for metric in metrics:
+        if metric.table:
+            query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {relation(metric)} GROUP BY 1"  # noqa: S608 - our own name
+            yield metric.name, dict(connection.sql(query).fetchall())
+        elif metric.reads == "outcome":
+            yield metric.name, {day: rows for event, day, rows in of_events if event == metric.event}
+
+
+def _find_missing_days(by_day: Mapping[int, int], history: History) -> list[Span]:
+    """Return the days with traffic but without rows, of a source that delivers daily. Weekends may have none."""
     days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
     calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
     rows = np.array([by_day.get(day, 0) for day in days.tolist()], np.int64)

@@ -10,7 +10,8 @@ import duckdb
 from contracts.durations import DAY
 from contracts.flag_files import State
 from sinks.population.cohort import Both, Cohort
-from sinks.population.entries import Entries, EntryQuery, Group, NamedSegments
+from sinks.population.entries import Entries, Group
+from sinks.population.entry_query import EntryQuery, Progress, no_progress
 from sinks.population.history import History, Phase
 from sinks.population.horizon import Horizon
 from sinks.population.traffic import Span
@@ -40,11 +41,13 @@ class Population:
     phase: Phase
     control: str
     attributes: Sequence[str] = ()
-    segments: NamedSegments = field(default_factory=NamedSegments)
-    """Both are those to read at entry."""
+    ids: Sequence[str] = ()
+    segments: Sequence[str] = ()
+    """These three are what to read at entry; see `EntryQuery`."""
     with_ids: bool = False
     only: str | None = None
     """The ID of an assigned unit, to read no others."""
+    progress: Progress = no_progress
     _entries: dict[tuple[int, str | None], Entries] = field(default_factory=dict)
 
     @property
@@ -80,13 +83,13 @@ class Population:
                 variations=[self.control, *self.candidates],
                 unit=unit,
                 attributes=self.attributes,
+                ids=self.ids,
                 segments=self.segments,
                 by_unit=self.horizon.by_unit,
-                events_since=max(self.horizon.events_since, self.horizon.facts_since),
                 with_ids=self.with_ids,
                 only=None if unit else self.only,
             )
-            self._entries[since, unit] = Entries.read(self.connection, self.history, query)
+            self._entries[since, unit] = Entries.read(self.connection, self.history, query, self.progress)
         return self._entries[since, unit]
 
     def why_not_at(self, time: int) -> str:

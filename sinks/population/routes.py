@@ -1,58 +1,106 @@
-"""Tells from what a call reports which variation's route it ran, as conditions in SQL.
+"""Tells from what a call reports which variation's route it ran.
 
-Python decides once for each route that was reported, so that the rules for model names exist once.
+Python decides once for each report that occurs, so that the rules for model names exist once.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
 
 from contracts.flags import DIMENSIONS, Contract, Route
 from sinks.population.traffic import Traffic
-from sinks.query.sql_text import literal
+
+Report = tuple[str | None, str | None, str | None]
+"""The model, prompt version and retrieval profile of a call; None for what it does not say."""
+
+_SCHEMA: Final = pa.schema(
+    [
+        ("report", pa.uint64()),
+        ("has_drifted", pa.bool_()),
+        # A bit for each compared variation:
+        ("answered", pa.int64()),  # whose route an answer with this report is from
+        ("tried", pa.int64()),  # whose route a call without an answer is taken to have tried
+        ("after_fallback", pa.int64()),  # whose route may still have run if a fallback was used
+    ]
+)
 
 
-class RouteTest(NamedTuple):
-    """How to recognise the calls that ran a variation's route."""
+def reported_routes(contract: Contract, variations: Sequence[str], traffic: Traffic) -> pa.Table:
+    """Return a row for each variation and report in the traffic. Control is the first of the compared `variations`."""
+    test = _Test({name: contract.variations[name] for name in variations}, variations[0])
+    reports = traffic.variation.paired(traffic.route)
 
-    variation: str
-    reported: str | None
-    """A condition on what a call reports; None if that cannot tell the routes apart, so that its variation decides."""
+    def bits(names: Iterable[str]) -> int:
+        return sum(1 << variations.index(name) for name in names)
+
+    rows = []
+    for key, row in zip(*np.unique(traffic.report, return_index=True), strict=True):
+        named, report = reports.values[reports.codes[row]]
+        planned = contract.variations.get(named)
+        rows.append(
+            {
+                "report": int(key),
+                "has_drifted": planned is not None and bool(planned.drift(*report)),
+                "answered": bits(name for name in variations if test.has_run(name, named, report)),
+                "tried": bits(name for name in variations if name == named),
+                "after_fallback": bits(name for name in variations if name != named or test.survives_fallback(name)),
+            }
+        )
+    return pa.Table.from_pylist(rows, _SCHEMA)
 
 
-def route_tests(contract: Contract, variations: Sequence[str], traffic: Traffic) -> Iterator[RouteTest]:
-    """Yield a test for each variation, by the dimensions in which its route differs from those of the others."""
-    routes = {name: contract.variations[name] for name in variations}
-    for name, route in routes.items():
-        differences = [_differences(route, other) for other_name, other in routes.items() if other_name != name]
-        if differences and all(differences):
-            yield RouteTest(name, _matches(route, set().union(*differences), traffic))
-        else:
-            yield RouteTest(name, None)
+@dataclass(frozen=True, slots=True)
+class _Test:
+    """The routes that are compared. Only the dimensions count in which a route differs from control's."""
 
+    routes: Mapping[str, Route]
+    control: str
 
-def drift_condition(contract: Contract, traffic: Traffic) -> str:
-    """Return the condition that a call ran something else than the flag file names for its variation."""
-    cases = (
-        f"(variation = {literal(name)} AND NOT {_matches(route, DIMENSIONS, traffic)})"
-        for name, route in contract.variations.items()
-    )
-    return f"({' OR '.join(cases)})"
+    def has_run(self, variation: str, named: str, report: Report) -> bool:
+        """Return whether an answer to a unit of the variation `named` is from the route of `variation`.
+
+        If both routes accept the answer, the more specific one has run, and otherwise that of the named variation.
+        """
+        changed = self._changed(variation)
+        if not changed:
+            return variation == named
+
+        route = self.routes[variation]
+        if changed.intersection(route.drift(*report)):
+            return False
+
+        if variation == named:
+            rivals = [self.control] if variation != self.control else [*self.routes]
+            return not any(self._is_more_specific(rival, variation, report) for rival in rivals)
+        is_also_of_named = named in self.routes and not changed.intersection(self.routes[named].drift(*report))
+        return not is_also_of_named or self._is_more_specific(variation, named, report)
+
+    def survives_fallback(self, variation: str) -> bool:
+        """Return whether the test changes only what a fallback model keeps: the prompt or the retrieval."""
+        changed = self._changed(variation)
+        return bool(changed) and "model_route" not in changed
+
+    def _changed(self, variation: str) -> set[str]:
+        """Return the dimensions that tell a route from control's; for control, from those of all candidates."""
+        others = [self.control] if variation != self.control else [name for name in self.routes if name != variation]
+        differences = [_differences(self.routes[variation], self.routes[other]) for other in others]
+        return set().union(*differences) if all(differences) else set()
+
+    def _is_more_specific(self, variation: str, other: str, report: Report) -> bool:
+        """Return whether a variation pins the reported model, while the other has an alias of it."""
+        route = self.routes[variation]
+        alias = self.routes[other]
+        if report[0] is None or route.model_route is None or alias.model_route is None:
+            return False
+        if _differences(route, alias).intersection(route.drift(*report)):
+            return False
+        return alias.accepts_model(route.model_route) and not route.accepts_model(alias.model_route)
 
 
 def _differences(one: Route, other: Route) -> set[str]:
     """Return the dimensions that both routes name, with different values."""
     named = [each for each in DIMENSIONS if None not in {getattr(one, each), getattr(other, each)}]
     return {each for each in named if getattr(one, each) != getattr(other, each)}
-
-
-def _matches(route: Route, dimensions: Iterable[str], traffic: Traffic) -> str:
-    conditions = ["true"]
-    for dimension in sorted(dimensions):
-        planned = getattr(route, dimension)
-        if planned is None:
-            continue
-        accepted = {planned}
-        if dimension == "model_route":
-            accepted.update(model for model, *_ in traffic.route.values if model and route.accepts_model(model))
-        conditions.append(f"{dimension} IN ({', '.join(map(literal, sorted(accepted)))})")
-    return f"({' AND '.join(conditions)})"

@@ -5,6 +5,7 @@ from typing import Final, NamedTuple, Self
 
 import duckdb
 import numpy as np
+import numpy.typing as npt
 
 from contracts.durations import MINUTE
 from contracts.flags import DIMENSIONS
@@ -12,6 +13,10 @@ from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.templates import render
 
 _SLOT: Final = 5 * MINUTE
+
+_EVENTS_SINCE: Final = """
+    SELECT coalesce(epoch_us(max(greatest(events_since, facts_since))), 0) FROM retention WHERE flag_key = ?
+"""
 
 
 class Span(NamedTuple):
@@ -49,13 +54,21 @@ class Traffic:
     unit: Coded
     """The assignment unit that the calls name; None in formats 1 and 2."""
     route: Coded
-    """The model, prompt version and retrieval profile that ran."""
+    """The model, prompt version and retrieval profile that ran; None for what the calls do not say."""
     is_incident: Booleans
     """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
+    report: npt.NDArray[np.uint64]
+    """A hash of the variation and the route."""
+    has_segments: bool
+    """Whether any exposure names segments."""
+    events_since: int
+    """Earlier events were deleted because of their age; their facts stand in for them."""
 
     @classmethod
     def read(cls, connection: duckdb.DuckDBPyConnection, flag_key: str) -> Self:
-        rows = connection.sql(render("population/traffic.sql", flag_key=flag_key, slot=_SLOT)).to_arrow_table()
+        [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
+        query = render("population/traffic.sql", flag_key=flag_key, slot=_SLOT, events_since=events_since)
+        rows = connection.sql(query).to_arrow_table()
         model, *others = (Coded.of(rows[dimension]) for dimension in DIMENSIONS)
         return cls(
             slot=rows["slot"].to_numpy(),
@@ -67,6 +80,9 @@ class Traffic:
             unit=Coded.of(rows["assignment_unit"]),
             route=model.paired(*others),
             is_incident=rows["is_incident"].to_numpy(),
+            report=rows["report"].to_numpy(),
+            has_segments=bool(rows["has_segments"].to_numpy().any()),
+            events_since=events_since,
         )
 
     def of(self, variation: str) -> Booleans:

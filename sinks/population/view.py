@@ -22,6 +22,7 @@ from sinks.population.history import History
 from sinks.population.population import Population
 from sinks.query.flag_views import metric_columns, view_name
 from sinks.query.lazy import Lazy
+from sinks.query.session import configure_for_entries
 
 _FIELDS: Final = pa.schema(
     [
@@ -80,6 +81,7 @@ def _read_rows(
 ) -> Iterator[pa.RecordBatch]:
     columns = comparison_columns(versions)
     with closing(reconnect()) as connection:
+        configure_for_entries(connection)
         for key in dict.fromkeys(each.experiment_key for each in versions if each.experiment_key):
             history = History.read(connection, versions[0].flag_key, key)
             if history.contract.control is None:
@@ -118,7 +120,7 @@ def _rows_of(
         rows["weight"] = pa.array(cohort.weights[side])
         rows |= {column: _numbers(both[side]) for column, both in measured.items()}
         if CALLS in schema.names:
-            lists = {column: _lists(both[side]) for column, both in measured.items() if both[side].calls is not None}
+            lists = {column: _lists(both[side]) for column, both in measured.items() if both[side].is_per_call}
             fields = [*schema.field(CALLS).type]
             rows[CALLS] = pa.StructArray.from_arrays(_in_fields(lists, fields, len(group)), fields=fields)
         yield pa.RecordBatch.from_arrays(_in_fields(rows, [*schema], len(group)), schema=schema)

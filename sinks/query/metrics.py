@@ -2,14 +2,16 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import assert_never
+from typing import Final, assert_never
 
-from contracts.aggregates import Aggregate
+from contracts.aggregates import Aggregate, traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from sinks.warehouse.views import relation
 
 EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
+
+_ENDS: Final = ("first", "last")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +31,29 @@ class Column:
     @property
     def aggregate(self) -> str:
         """The SQL aggregate of a unit's readings. A reading of a `count` is 1, or the count that a fact holds."""
-        return aggregated("sum" if self.metric.aggregate == "count" else self.metric.aggregate, self.name)
+        return aggregated("sum" if self.metric.aggregate == "count" else self.metric.aggregate, self.name, "checksum")
 
     @property
     def counted(self) -> str:
         """The SQL for a unit's aggregate as the metric counts it."""
         return as_counted(self.metric, self.name)
+
+    def summaries(self, with_calls: bool) -> dict[str, str]:  # noqa: FBT001 - a template calls it
+        """Return the SQL aggregates that a readout needs of a unit's readings, by column.
+
+        The metric's own column has its value; for a metric that compares calls, their sum. `with_calls` adds their
+        single values even if no quantile needs them.
+        """
+        name = self.name
+        summaries = {name: as_counted(self.metric, self.aggregate)}
+        if self.metric.per_call:
+            summaries[name] = f"sum({self.counted})"
+            summaries[f"{name}_size"] = f"count({name})::INTEGER"
+            if with_calls or self.metric.quantile:
+                summaries[f"{name}_calls"] = f"list({self.counted}) FILTER ({name} IS NOT NULL)"
+        if needs_every_value(self.metric):
+            summaries[f"{name}_lacking"] = f"(1 - count({name}) / count({name}_reading))::FLOAT"
+        return summaries
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,11 +92,20 @@ def sources_of(
     ]
 
 
-def aggregated(aggregate: Aggregate, value: str) -> str:
-    """Return the aggregate of a column, without rows that have no value; at one time, the greatest is last."""
+def needs_every_value(metric: Metric) -> bool:
+    """Return whether an event that lacks the metric's field may change its value, as a missing term changes a sum."""
+    return metric.reads == "outcome" and traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
+
+
+def aggregated(aggregate: Aggregate, value: str, tiebreak: str | None = None) -> str:
+    """Return the aggregate of a column, without rows that have no value.
+
+    `tiebreak` is the column that orders rows of the same time; without it, the greatest value is last.
+    """
     match aggregate:
         case "last" | "first":
-            sql = f"{'arg_max' if aggregate == 'last' else 'arg_min'}({value}, row(event_time, {value}))"
+            order = f"row(event_time, {tiebreak or value})"
+            sql = f"{'arg_max' if aggregate == 'last' else 'arg_min'}({value}, {order})"
         case "any" | "happened":
             sql = f"max(({value} > 0)::DOUBLE)"
         case "all":

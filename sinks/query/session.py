@@ -1,4 +1,4 @@
-"""The settings of every DuckDB connection whose results people read."""
+"""The settings of DuckDB connections."""
 
 from contextlib import suppress
 
@@ -10,3 +10,15 @@ def configure(connection: duckdb.DuckDBPyConnection) -> None:
     connection.execute("SET TimeZone = 'UTC'")
     with suppress(duckdb.InvalidInputException):  # Jupyter without ipywidgets has no bar, and refuses the setting
         connection.execute("SET enable_progress_bar = false")
+
+
+def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
+    """Prepare a connection for the queries of `sinks.population`, whose joins have their smaller side on the right."""
+    connection.execute("""
+        SET memory_limit = '900MB';  -- beyond it, DuckDB spills to disk
+        SET streaming_buffer_size = '50MB';  -- so that it keeps working while Python takes the rows
+        SET preserve_insertion_order = false;
+        -- DuckDB cannot estimate Arrow data, and would build hash tables from the larger side of a join. It would also
+        -- share scans of the same files, which then read the columns of all.
+        SET disabled_optimizers = 'build_side_probe_side,join_order,common_subplan';
+    """)

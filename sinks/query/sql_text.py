@@ -18,6 +18,11 @@ def literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
+def texts(values: Iterable[str]) -> str:
+    """Return the texts as a list of SQL."""
+    return f"[{', '.join(map(literal, values))}]::VARCHAR[]"
+
+
 def no_rows(fields: Iterable[pa.Field]) -> str:
     """Return a query with these columns and no rows."""
     return f"SELECT {', '.join(f'NULL::{_type(f.type)} AS {quoted(f.name)}' for f in fields)} WHERE false"

@@ -7,7 +7,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.query.duplicates import UNIT_EVENT_KEY
-from sinks.query.sql_text import literal, quoted
+from sinks.query.sql_text import literal, quoted, texts
 
 _ENVIRONMENT: Final = Environment(
     loader=FileSystemLoader(Path(__file__).parents[1]),
@@ -17,7 +17,7 @@ _ENVIRONMENT: Final = Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_ENVIRONMENT.filters |= {"literal": literal, "quoted": quoted}
+_ENVIRONMENT.filters |= {"literal": literal, "quoted": quoted, "texts": texts}
 _ENVIRONMENT.globals |= {"EARLINESS": ALLOWED_EARLINESS, "UNIT_EVENT_KEY": UNIT_EVENT_KEY}
 
 

@@ -2,7 +2,40 @@
 {% from "query/open_units.sql" import open_units %}
 {% set events = sources[0] %}
 {% set since = metrics.events_since(flag_key) %}
-{% set key = "unit_id, variation, entered_at" %}
+
+{# Defines the relation source.name, in which a row is an entry that has any reading, with the metrics of the source. #}
+{% macro measure(source, entries) %}
+{{ source.name }}_readings AS (
+    -- A row is a reading in the window of an entry. Of the copies of an event, the first counts.
+    SELECT
+        unit_id, variation, entered_at, event_time, checksum, is_outcome, epoch_us(event_time) - epoch_us(entered_at) AS age
+        {% for column in source.columns %}
+        , if(coalesce(named, variation) = variation AND {{ metrics.in_window(column) }}, nullif({{ column.name }}, 'NaN'), NULL) AS {{ column.name }}
+        {% endfor %}
+    FROM ({{ metrics.readings(source, flag_key, since) }})
+    JOIN {{ entries }} USING (unit_id)
+    WHERE age >= -{{ EARLINESS }} AND age < {{ source.longest_window }}
+    QUALIFY row_number() OVER (PARTITION BY hash(unit_id, variation, entered_at, copy) ORDER BY arrival, checksum) = 1
+),
+{{ source.name }} AS (
+    SELECT
+        unit_id, variation, entered_at, bool_or(is_outcome) AS has_outcome
+        {% for column in source.columns %}
+        , {{ column.aggregate }} AS {{ column.name }}
+        {% endfor %}
+    FROM {{ source.name }}_readings
+    GROUP BY unit_id, variation, entered_at
+)
+{% endmacro %}
+
+{# Whether the events of a fact could give another value than it holds. #}
+{% set is_stale %}
+(false
+{% for column in events.columns %}
+    OR {{ "guardrails > 0" if column.metric.reads == "guardrail" else "NOT " ~ metrics.is_carried(column) }}
+{% endfor %}
+)
+{% endset %}
 -- A row is a unit of the A/B test in an epoch, in the variation that it met first. Nothing that happens after the
 -- assignment removes a unit from it or moves it to another variation.
 WITH closed AS NOT MATERIALIZED (
@@ -35,28 +68,22 @@ revised AS (
     UNION
     SELECT unit_id {{ metrics.flagless_events(events) }}
 ),
-uncached AS (
-    -- A row is a window whose metrics are computed from events. All others have them in their fact.
-    SELECT unit_id, variation, window_start AS entered_at FROM unclosed
-    UNION
-    SELECT unit_id, variation, window_start
-    FROM closed
-    WHERE has_events AND ({{ metrics.is_stale(events) }} OR unit_id IN (FROM revised))
-),
-{{ metrics.measure(events, "uncached", key, flag_key, since, is_exposed="named = variation") }},
 windows AS (
     -- A row is a metric window.
     SELECT
         epoch, unit_id, variation, window_start AS entered_at, window_end AS known_until, state, flags, fallbacks, failures,
-        attributes, partition, checkpoint, has_events, contract_version, outcomes > 0 AS answered
+        attributes, partition, checkpoint, has_events, contract_version, outcomes > 0 AS answered, {{ is_stale }} AS is_stale
         {% for column in events.columns %}
         , {{ metrics.fact_value(column) }} AS cached_{{ column.name }}
         {% endfor %}
     FROM closed
     UNION ALL BY NAME
     SELECT
-        epoch, unit_id, variation, window_start AS entered_at, watermark AS known_until, state, flags, fallbacks, failures,
-        coalesce(map_from_entries(attributes), MAP {}) AS attributes, partition, true AS has_events, contract_version
+        epoch, unit_id, variation, window_start AS entered_at, state, flags, fallbacks, failures,
+        -- After a move to fewer partitions, the others have taken over the units of those that are gone.
+        coalesce(watermark, (SELECT min(watermark) FROM manifests)) AS known_until,
+        coalesce(map_from_entries(attributes), MAP {}) AS attributes, partition, true AS has_events, contract_version,
+        true AS is_stale
     FROM unclosed
     LEFT JOIN source.contracts USING (contract_version)
 ),
@@ -67,7 +94,12 @@ first_windows AS (
     WHERE (state = 'ab' OR state IS NULL)
         AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch', 'wrong_state'])
     QUALIFY row_number() OVER (PARTITION BY epoch, unit_id ORDER BY entered_at, variation, checkpoint) = 1
-)
+),
+uncached AS (
+    -- A row is a window whose metrics are computed from events. All others have them in their fact.
+    SELECT DISTINCT unit_id, variation, entered_at FROM first_windows WHERE has_events AND (is_stale OR unit_id IN (FROM revised))
+),
+{{ measure(events, "uncached") }}
 {% for source in sources[1:] %}
 ,
 {{ source.name }}_entries AS (
@@ -93,7 +125,7 @@ first_windows AS (
     SELECT epoch, unit_id AS assigned_id, unit_id, variation, entered_at FROM first_windows
     {% endif %}
 ),
-{{ metrics.measure(source, source.name ~ "_entries", key, flag_key, since) }},
+{{ measure(source, source.name ~ "_entries") }},
 {{ source.name }}_values AS (
     SELECT epoch, assigned_id AS unit_id, true AS is_in_{{ source.name }} {% for column in source.columns %}, {{ column.name }}{% endfor %}
 

@@ -78,10 +78,10 @@ CREATE MACRO source.value_of(entries, name) AS list_filter(entries, lambda entry
 -- will decide the event; one of an earlier generation may have been read in another, its `record_partition`.
 CREATE VIEW source.open_events AS
 WITH decided AS (
-    SELECT generation, topic, partition AS record_partition, "offset"
+    SELECT hash(generation, topic, partition) AS log, "offset"
     FROM events WHERE "offset" >= getvariable('first_live_offset') AND event_time >= getvariable('first_live_time')
     UNION ALL
-    SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
+    SELECT hash(generation, topic, partition), "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
 ),
 positioned AS (
     SELECT
@@ -91,7 +91,7 @@ positioned AS (
     FROM source.segments
 )
 FROM positioned
-ANTI JOIN decided USING (generation, topic, record_partition, "offset");
+ANTI JOIN decided ON decided."offset" = positioned."offset" AND log = hash(generation::INTEGER, topic, record_partition);
 
 -- A row is the same, as people read it.
 CREATE VIEW open_events AS
@@ -109,7 +109,7 @@ WITH recorded AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
-    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation
+    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation, checksum
 FROM recorded;
 
 -- A row is a valid event that belongs to no fact and repeats none of its window. Formats 1 and 2 did not decode these.
@@ -131,10 +131,15 @@ without_fact AS (
     FROM source.unjoined_records
 ),
 every_record AS (
-    SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"), window_start AS dated_at
+    -- The join has removed the copies among these.
+    SELECT
+        * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"),
+        window_start AS dated_at, hash(kind, "offset") AS keyless_copy
     FROM events
     UNION ALL BY NAME
-    SELECT *, event_time AS dated_at FROM without_fact ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
+    SELECT *, event_time AS dated_at, if(checksum IS NULL, hash(kind, event_time, event, guardrail, variation, "values"), 0) AS keyless_copy
+    FROM without_fact
+    ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, attributes, segments, assignment_unit,
@@ -143,8 +148,7 @@ SELECT
     CASE
         WHEN event_id IS NOT NULL THEN hash(kind, event_id)
         WHEN checksum IS NOT NULL THEN hash(kind, event_time, checksum)
-        WHEN window_start IS NOT NULL THEN hash(kind, "offset")  -- the join has removed its copies
-        ELSE hash(kind, event_time, event, guardrail, variation, "values")
+        ELSE keyless_copy
     END AS copy
 FROM every_record;
 

@@ -48,13 +48,12 @@ def test_a_saved_readout_gives_the_same_numbers_after_more_closes(lake: Path, tm
     assert_fields_kept("readout", [before])
     others = [replace(unit, name=f"later {unit.name}") for unit in experiment(2_000, control=0.9, candidate=0.1)]
     later = written(tmp_path / "later", others)
-    for file in (later / "tables" / "facts").rglob("*.parquet"):  # of a partition that had no facts before
-        target = grown / "tables" / "facts" / file.parent.name / f"{file.name}.later.parquet"
+    for file in (later / "tables").rglob("*.parquet"):  # of a partition that had no facts before
+        target = grown / f"{file.relative_to(later)}.later.parquet"
         target.parent.mkdir(exist_ok=True)
         _as_partition(file, target, 7)
     (manifest,) = newest_manifests(open_storage(str(later)))
-    facts = [file for file in manifest.published() if file.table == "facts"]
-    files = tuple(file.model_copy(update={"name": f"{file.name}.later.parquet"}) for file in facts)
+    files = tuple(file.model_copy(update={"name": f"{file.name}.later.parquet"}) for file in manifest.published())
     Lineage(open_storage(str(grown)), 7).commit(manifest.model_copy(update={"partition": 7, "files": files}))
     assert json.loads(readout(grown, "--json"))["metrics"] != before["metrics"]
     assert json.loads(readout(grown, "--json", "--from", str(state))) == before

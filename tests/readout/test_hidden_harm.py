@@ -79,7 +79,7 @@ def test_the_segments_that_exposures_name_are_checked_once(tmp_path, names, attr
     assert [each.value for each in result.segments] == ["free", "enterprise"]
 
 
-def test_named_segments_of_a_large_lake_are_compared_in_a_sample(tmp_path, monkeypatch):
+def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_full(tmp_path, monkeypatch):
     monkeypatch.setattr("readout.observing.segments._SAMPLE", 1_000)
     play = Play(tmp_path)
     with_plans(play, 0, 5, 3_500, enterprise=(0.1, 1), others=(0.8, 1), names="segments")
@@ -87,7 +87,8 @@ def test_named_segments_of_a_large_lake_are_compared_in_a_sample(tmp_path, monke
     observed = observe(tmp_path, "route", at(5))
     segments = observed.trials["candidate"].metrics["solved"].segments
     assert [segment.value for segment in segments] == ["free", "enterprise"]
-    assert sum(sample.units for segment in segments for sample in segment.pair) == pytest.approx(3_500 / 3, rel=0.1)
+    solved = row(readout(observed))
+    assert sum(sample.units for segment in segments for sample in segment.pair) == solved.control_units + solved.units
     assert readout(observed).next_step == "exclude_segment"
 
 

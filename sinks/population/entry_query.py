@@ -1,0 +1,147 @@
+"""Runs the query of entries: reads calls and readings from the lake once, and reduces them slice by slice."""
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from tempfile import SpooledTemporaryFile
+from typing import IO, Final
+
+import duckdb
+import pyarrow as pa
+
+from contracts.flags import Metric, unit_kind
+from sinks.population.history import History
+from sinks.population.routes import reported_routes
+from sinks.population.slices import CALLS_PER_SLICE, Slices, without_copies
+from sinks.population.traffic import Span
+from sinks.query.metrics import Column, EventName, Source, sources_of
+from sinks.query.templates import render
+
+Progress = Callable[[str, float | None], None]
+"""Takes the name of the current step, and the share of it that is done if that is known."""
+
+_BATCH: Final = 131_072  # rows
+_IN_MEMORY: Final = 64 * 2**20  # bytes of slices; more go to a temporary file
+
+
+def no_progress(step: str, share: float | None) -> None:
+    """Report nothing."""
+
+
+@dataclass(frozen=True, slots=True)
+class EntryQuery:
+    """Which entries to read."""
+
+    scopes: Mapping[str, Sequence[Span]]
+    """By name; at most eight. A unit has one entry in each scope in which it was exposed."""
+    variations: Sequence[str]
+    """Those that are compared; control is first."""
+    unit: str | None = None
+    """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
+    attributes: Sequence[str] = ()
+    ids: Sequence[str] = ()
+    """Attributes with too many values to keep; entries have their hashes."""
+    segments: Sequence[str] = ()
+    """Names in the `segments` of exposures; at most eight."""
+    by_unit: Collection[EventName] = ()
+    """The events that may name no flag."""
+    with_ids: bool = False
+    """Whether entries have the ID of their unit, and the single values of all metrics that compare calls."""
+    only: str | None = None
+    """The ID of a unit, to read no others."""
+
+
+@dataclass(frozen=True)
+class EntryReader:
+    """Reads the entries of one query."""
+
+    connection: duckdb.DuckDBPyConnection
+    history: History
+    query: EntryQuery
+    progress: Progress = no_progress
+
+    @cached_property
+    def variations(self) -> list[str]:
+        """The names for which the numbers in the column `variation` stand."""
+        return sorted({*self.history.contract.variations, *filter(None, self.history.traffic.variation.values)})
+
+    @property
+    def columns(self) -> list[Column]:
+        return [column for source in self._sources for column in source.columns]
+
+    def read(self) -> Iterator[pa.Table]:
+        """Yield the rows of `entries.sql`, in at least one table."""
+        connection, history = self.connection, self.history
+        connection.register(
+            "reported_routes", reported_routes(history.contract, self.query.variations, history.traffic)
+        )
+        query = self._render("entries.sql")
+        longest_window = max(self._windows)
+
+        with SpooledTemporaryFile(_IN_MEMORY) as file:
+            calls = self._read_slices("calls.sql", file, "Reading exposures")
+            readings = self._read_slices("readings.sql", file, "Reading outcomes")
+            for number in range(self._slice_count):
+                self.progress("Measuring units", number / self._slice_count)
+                connection.register("calls", without_copies(calls.read(number), ["time", "variation"], longest_window))
+                connection.register(
+                    "readings", without_copies(readings.read(number), ["arrival", "checksum"], longest_window)
+                )
+                yield connection.sql(query).to_arrow_table()
+
+        for name in ("reported_routes", "calls", "readings"):
+            connection.unregister(name)
+
+    def _read_slices(self, template: str, file: IO[bytes], step: str) -> Slices:
+        self.progress(step, 0)
+        batches = self.connection.sql(self._render(template)).to_arrow_reader(_BATCH)
+        slices = Slices(file, self._slice_count, batches.schema)
+        rows = 0
+        for batch in batches:
+            slices.add(batch)
+            rows += len(batch)
+            self.progress(step, min(rows / max(self._call_count, 1), 1))  # about one outcome per call
+        return slices
+
+    @cached_property
+    def _call_count(self) -> int:
+        return 0 if self.query.only else int(self.history.traffic.calls.sum())
+
+    @property
+    def _slice_count(self) -> int:
+        return self._call_count // CALLS_PER_SLICE + 1
+
+    @cached_property
+    def _sources(self) -> list[Source]:
+        """The sources of the unit's metrics; the first one has the lake's events."""
+        unit = self.query.unit
+        metrics = {
+            metric.name: metric
+            for metric in self.history.contract.all_metrics
+            if isinstance(metric, Metric) and metric.unit == unit
+        }
+        sources = sources_of(metrics, [version.contract for version in self.history.versions], self.query.by_unit)
+        own = [source for source in sources if source.unit == unit]
+        events = next((source for source in own if source.table is None), Source("events_source", unit, None, ()))
+        return [events, *(source for source in own if source.table)]
+
+    @cached_property
+    def _windows(self) -> list[int]:
+        return sorted({self.history.contract.window_us, *(column.metric.window_us for column in self.columns)})
+
+    def _render(self, template: str) -> str:
+        contract, traffic = self.history.contract, self.history.traffic
+        named_units = filter(None, traffic.unit.values)
+        return render(
+            f"population/{template}",
+            query=self.query,
+            contract=contract,
+            variations=self.variations,
+            sources=self._sources,
+            columns=self.columns,
+            windows=self._windows,
+            offline=self.history.during(["offline"]),
+            other_units=sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
+            has_old_events=traffic.unit.where(lambda name: name is None).any(),
+            events_since=traffic.events_since,
+        )
