@@ -184,8 +184,8 @@ def _allow_former_order(
     """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
     stored_metrics = {_KEYS["facts"](row): row["metrics"] for row in stored}
     for fact in facts:
-        found = stored_metrics.get(_KEYS["facts"](fact), fact["metrics"])
-        if found == fact["metrics"]:
+        found = stored_metrics.get(_KEYS["facts"](fact))
+        if found is None or found == fact["metrics"]:
             continue
         window = (fact["variation"], fact["window_start"], "outcome")
         outcomes = [row for row in events if (row["variation"], row["window_start"], row["kind"]) == window]
