@@ -3,6 +3,7 @@
 - The lake cannot be written: the same checkpoint is tried again until it can. Its events stay in memory.
 - Another worker has committed to the partition: the partition starts again from that manifest, and what was read since
   is dropped.
+- A merge, an archive, retention or a compaction fails: see `pipeline.maintenance`.
 - Anything else ends the worker.
 """
 
@@ -15,15 +16,17 @@ from functools import partial
 from typing import Any, Final
 
 from contracts.durations import HOUR
-from contracts.errors import DamagedFile, Fenced, StorageUnavailable
+from contracts.errors import Fenced, StorageUnavailable
 from contracts.times import format_time
 from pipeline.backlog import Backlog
 from pipeline.clock import Clock
+from pipeline.maintenance import tolerated
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
 from pipeline.settings import Settings
 from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
 from pipeline.write.checkpoint import Checkpointer, Closes
+from pipeline.write.staging import Maintenance
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.manifest import Manifest
 from sinks.storage import is_bucket
@@ -217,22 +220,27 @@ class Scheduler:
 
     async def _do_chores(self, owned: OwnedPartition) -> None:
         """Delete old days or merge small files: one partition at a time, and in at most a tenth of the time."""
-        number = owned.partition.number
         began = self.clock.mono()
         owned.chores_at = began + (self.settings.compact_interval or _CHORE_INTERVAL)
         try:
             # In this order: what is too old need not be merged.
-            if await self._do_chore(owned, self.expire) or await self._do_chore(owned, self.compact):
+            has_expired = await self._try_chore(owned, "retention", self.expire)
+            if has_expired or await self._try_chore(owned, "compaction", self.compact):
                 owned.chores_at = 0  # there may be more
-        except DamagedFile as error:
-            log.error("partition %d: not compacted, trying again later: %s", number, error)  # noqa: TRY400
-        except StorageUnavailable as error:  # soon, since queries may fail until all files are replaced
-            log.error("partition %d: not compacted: %s; trying again in %g s", number, error, RETRY_S)  # noqa: TRY400
-            owned.chores_at = self.clock.mono() + round(RETRY_S * 1_000_000)
         finally:
             took = self.clock.mono() - began
             self._busy_with_chores = False
             self._chores_at = began + (1 + PAUSE_FACTOR) * took
+
+    async def _try_chore(self, owned: OwnedPartition, step: Maintenance, chore: Chore | None) -> bool:
+        """Run one round of a chore that may fail; return whether it committed anything."""
+        with tolerated(self.metrics, step, owned.partition.number):
+            try:
+                return await self._do_chore(owned, chore)
+            except StorageUnavailable:  # again soon, since queries may fail until all files are replaced
+                owned.chores_at = self.clock.mono() + round(RETRY_S * 1_000_000)
+                raise
+        return False
 
     async def _do_chore(self, owned: OwnedPartition, chore: Chore | None) -> bool:
         """Run one round of a chore; return whether it committed anything."""

@@ -106,6 +106,13 @@ groups:
           summary: Only {{ $value | humanizePercentage }} of the lake's disk is free.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencelakediskfilling'
 
+      - alert: EvidenceMaintenanceFailing
+        expr: sum by (step) (increase(evidence_maintenance_failures_total[90m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: The maintenance step {{ $labels.step }} has failed; ingestion continues.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemaintenancefailing'
+
       - alert: EvidenceFencedOften
         expr: sum(increase(evidence_fenced_total[15m])) > 5
         labels: {severity: ticket}

@@ -4,7 +4,7 @@ Counters change with each fetch, dead letter or checkpoint, never with each even
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, Literal, NamedTuple, cast
+from typing import Final, Literal, NamedTuple, cast, get_args
 
 import prometheus_client
 import pyarrow as pa
@@ -16,6 +16,7 @@ from prometheus_client.registry import Collector
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import ContractBook
 from pipeline.telemetry.health import WorkerState, why_not_ready
+from pipeline.write.staging import Maintenance
 from pipeline.write.unsaved import Unsaved
 from signals.signal import Signal
 from sinks.committing.manifest import Manifest
@@ -86,6 +87,9 @@ METRICS: Final[Mapping[str, Definition]] = {
     ),
     "evidence_storage_failures_total": Definition(
         "counter", (), "Checkpoints that failed with a storage error; the worker retries them."
+    ),
+    "evidence_maintenance_failures_total": Definition(
+        "counter", ("step",), "Failures of `merge`, `archive`, `retention` or `compaction`; the worker retries them."
     ),
     "evidence_fenced_total": Definition(
         "counter", (), "Checkpoints that were fenced by another worker; their records are read again."
@@ -160,6 +164,7 @@ class Metrics(Collector):
             ("evidence_records_total", topics),
             ("evidence_misplaced_total", ("crc32", "fnv1a", "unknown")),
             ("evidence_unjoined_total", UNJOINED_REASONS),
+            ("evidence_maintenance_failures_total", get_args(Maintenance)),
         ):
             for label in known:
                 self.count(name, label, by=0)

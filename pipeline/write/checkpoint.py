@@ -17,6 +17,7 @@ Recovery only reads the newest manifest.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, Literal
 
@@ -25,7 +26,7 @@ import pyarrow as pa
 from pipeline.join.close import MEMORY
 from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
-from pipeline.write.staging import Staging
+from pipeline.write.staging import Staging, Tolerated
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.archives import archived
 from sinks.committing.commit import COMMIT_STEPS, Committer, fencing
@@ -67,6 +68,8 @@ class Checkpointer:
     """Called with flag key and marks of the facts of a close, once they are committed."""
     on_events: Callable[[Sequence[pa.RecordBatch], int], None] = lambda _events, _partition: None
     """Called with the new events and the partition, before they are committed; again if an attempt is repeated."""
+    tolerated: Tolerated = lambda _step, _partition: nullcontext()
+    """Decides whether a failed merge or archive fails the checkpoint; by default it does."""
 
     def __post_init__(self) -> None:
         """Remember attempts that may have committed."""
@@ -92,7 +95,7 @@ class Checkpointer:
         )
         self.on_events(unsaved.events, base.partition)
         self.on_step("stage")
-        staging = Staging(self.storage, self.contracts, base, unsaved, stamp)
+        staging = Staging(self.storage, self.contracts, base, unsaved, stamp, self.tolerated)
         watermark = None if closes == "nothing" else unsaved.watermark
         if closes == "everything" and watermark is None and (unsaved.events or base.segments):
             watermark = 0  # an empty topic may leave the watermark unknown; all windows close all the same
@@ -113,7 +116,9 @@ class Checkpointer:
                         self.send(dead_letters.closed(row, logs[row["kind"]], self.clock()))
                 self.flush()
         self.flush()
-        manifest = archived(self.storage, staging.manifest(self.clock()), stamp)
+        manifest = staging.manifest(self.clock())
+        with self.tolerated("archive", base.partition):
+            manifest = archived(self.storage, manifest, stamp)
 
         def count_facts() -> None:
             for facts in staging.facts:

@@ -14,8 +14,9 @@ the latest of its rows has passed it, and files that are merged lose all rows th
 from bisect import bisect
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from itertools import chain, count
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -37,6 +38,12 @@ _F = TypeVar("_F", SegmentRef, ResidueRef)
 _Write: TypeAlias = Callable[..., _F | None]
 """`write_segment` or `write_residue`."""
 
+Maintenance = Literal["merge", "archive", "retention", "compaction"]
+"""The steps that no record waits for."""
+
+Tolerated: TypeAlias = Callable[[Maintenance, int], AbstractContextManager[None]]
+"""Returns the context of a step in a partition. If that suppresses an error, the step is left for later."""
+
 _FANOUT: Final = 10  # files of one size class that become one of the next
 _CLASSES: Final = (4_000, 32_000, 250_000, 1_000_000)  # rows at which a size class ends; larger files stay
 
@@ -44,30 +51,39 @@ _CLASSES: Final = (4_000, 32_000, 250_000, 1_000_000)  # rows at which a size cl
 class Staging:
     """The files of one checkpoint: what `unsaved` adds to `base`."""
 
-    def __init__(
-        self, storage: Storage, contracts: ContractStore, base: Manifest, unsaved: Unsaved, stamp: Stamp
+    def __init__(  # noqa: PLR0913, PLR0917 - what a checkpoint has, one argument each
+        self,
+        storage: Storage,
+        contracts: ContractStore,
+        base: Manifest,
+        unsaved: Unsaved,
+        stamp: Stamp,
+        tolerated: Tolerated,
     ) -> None:
         """Write nothing yet."""
         self.dead_letters: Iterable[pa.Table] = ()
         """Those of the close, rows of `pipeline.join.close.DEAD_LETTERS`, read lazily."""
         self.facts: list[pa.Table] = []
         """Flag key and marks of each fact."""
-        self._storage, self._stamp, self._base, self._unsaved = storage, stamp, base, unsaved
-        self._segments, self._residue = [*base.segments], [*base.residue]
+        self._storage = storage
+        self._stamp = stamp
+        self._base = base
+        self._unsaved = unsaved
+        self._tolerated = tolerated
+
+        self._segments = [*base.segments]
+        self._residue = [*base.residue]
         self._files: list[FileRef] = []
         self._close: Close | None = None
         self._totals = Counter(base.totals)
         self._parts = defaultdict[object, Iterator[int]](count)
         """By kind of file: numbers for the parts of this checkpoint."""
-        self._contracts, self._uses, self._horizons = contracts, dict(base.contracts), dict(base.horizons)
-        for version, read in unsaved.versions.items():
-            contract = contracts.load(version)
-            known = self._horizons.get(contract.flag_key, Horizon(longest_window=0))
-            longest = max(known.longest_window, contract.window_us)
-            self._horizons[contract.flag_key] = known.model_copy(update={"longest_window": longest})
-            offsets = dict(self._uses[version].offsets) if version in self._uses else {}
-            offsets |= {topic: (offsets.get(topic, (first,))[0], last) for topic, (first, last) in read.items()}
-            self._uses[version] = ContractUse(flag_key=contract.flag_key, offsets=offsets)
+
+        self._contracts = contracts
+        self._uses = dict(base.contracts)
+        self._horizons = dict(base.horizons)
+        for version, offsets in unsaved.versions.items():
+            self._note_use(version, offsets)
 
     def write_events(self) -> None:
         """Write the new events as a segment, for a later close."""
@@ -162,6 +178,19 @@ class Staging:
             manifest = after_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
         return manifest
 
+    def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
+        """Record that a contract has validated offsets, the first and last by topic, and how long its window is."""
+        contract = self._contracts.load(version)
+        horizon = self._horizons.get(contract.flag_key, Horizon(longest_window=0))
+        longest = max(horizon.longest_window, contract.window_us)
+        self._horizons[contract.flag_key] = horizon.model_copy(update={"longest_window": longest})
+
+        offsets = dict(self._uses[version].offsets) if version in self._uses else {}
+        for topic, (first, last) in validated.items():
+            earliest = offsets[topic][0] if topic in offsets else first
+            offsets[topic] = (earliest, last)
+        self._uses[version] = ContractUse(flag_key=contract.flag_key, offsets=offsets)
+
     def _write(self, table: str, rows: pa.Table) -> None:
         """Write rows of a table, and count them."""
         self._files += stage_table(self._storage, table, rows, self._stamp, next(self._parts[table]))
@@ -182,8 +211,11 @@ class Staging:
         """Return the files that later closes need, small ones merged: rows whose `time` is after that of their flag."""
         stay, groups = merge_plan(files, past)
         for group in groups:
-            rows = (needed(source, schema, time, past) for source in self._stored(group))
-            stay += self._written(write, chain.from_iterable(rows))
+            files_of_group = group
+            with self._tolerated("merge", self._base.partition):
+                rows = (needed(source, schema, time, past) for source in self._stored(group))
+                files_of_group = self._written(write, chain.from_iterable(rows))
+            stay += files_of_group
         return stay
 
     def _stored(self, files: Sequence[StoredFile]) -> list[Source]:

@@ -147,6 +147,18 @@ tests:
       - {series: 'evidence_lake_size_bytes{instance="a"}', values: 100x20}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceLakeDiskFilling",alertstate="firing"}', eval_time: 15m}]
 
+  - name: EvidenceMaintenanceFailing fires between two hourly attempts
+    interval: 1m
+    input_series: [{series: 'evidence_maintenance_failures_total{instance="a",step="compaction"}', values: 0x3 1x70}]
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceMaintenanceFailing",alertstate="firing"}'
+        eval_time: 63m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceMaintenanceFailing",alertstate="firing",severity="ticket",step="compaction"}', value: 1}]
+  - name: EvidenceMaintenanceFailing keeps quiet once the step succeeds
+    interval: 1m
+    input_series: [{series: 'evidence_maintenance_failures_total{instance="a",step="merge"}', values: 0x3 2x100}]
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceMaintenanceFailing",alertstate="firing"}', eval_time: 100m}]
+
   - name: EvidenceFencedOften fires
     interval: 1m
     input_series: [{series: 'evidence_fenced_total{instance="a"}', values: 0+1x20}]

@@ -16,6 +16,7 @@ from sinks.committing.commit import recover
 from sinks.maintenance.compaction import Compactor
 from tests.operations.topics.world import Killed, Mortal, World
 from tests.pipeline.lab import exposure, outcome, unit_event
+from tests.properties.thresholds import shrink
 
 _FACTS = """
     SELECT unit_id, variation, datediff('hour', DATE '2026-06-07', window_start), exposures, outcomes,
@@ -122,7 +123,9 @@ def play(lake: object, seed: int, changes: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "2"))))
-def test_facts_equal_those_of_the_oracle_in_a_directory(tmp_path: Path, seed: int) -> None:
+def test_facts_equal_those_of_the_oracle_in_a_directory(tmp_path: Path, seed: int, monkeypatch) -> None:
+    if seed % 2:
+        shrink(random.Random(seed), monkeypatch)  # noqa: S311
     play(tmp_path, seed, changes=3)
 
 

@@ -1,0 +1,25 @@
+"""Steps that only keep the lake small and fast. When one fails, ingestion continues and the step is tried again."""
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from contracts.errors import EvidenceError, Fenced
+from pipeline.telemetry.metrics import Metrics
+from pipeline.write.staging import Maintenance
+
+log = logging.getLogger(__name__)
+
+
+@contextmanager
+def tolerated(metrics: Metrics, step: Maintenance, partition: int) -> Iterator[None]:
+    """Log and count an error of a step, in place of raising it. Losing the partition is no error of the step."""
+    try:
+        yield
+    except Fenced:
+        raise
+    except Exception as error:
+        metrics.count("evidence_maintenance_failures_total", step)
+        is_unforeseen = not isinstance(error, EvidenceError | FileNotFoundError)
+        message = "partition %d: %s failed, trying again later: %s"
+        log.exception(message, partition, step, error, exc_info=is_unforeseen)  # noqa: TRY401

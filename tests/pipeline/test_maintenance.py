@@ -1,0 +1,61 @@
+"""A step that only keeps the lake small never stops ingestion."""
+
+from functools import partial
+
+import pytest
+
+from contracts.errors import Fenced
+from pipeline.maintenance import tolerated
+from pipeline.telemetry.metrics import Metrics
+from pipeline.write import staging
+from sinks.committing import archives
+from sinks.committing.lineage import open_lake
+from tests.operations.audit.auditing import audited
+from tests.pipeline.lab import TOPICS, Lab, exposure
+from tests.pipeline.telemetry.looks import worker
+
+
+def failures(metrics, step) -> float:
+    prefix = f'evidence_maintenance_failures_total{{step="{step}"}} '
+    [line] = [line for line in metrics.exposition().decode().splitlines() if line.startswith(prefix)]
+    return float(line.removeprefix(prefix))
+
+
+def fail(*_) -> None:
+    raise ValueError("unforeseen")
+
+
+@pytest.mark.parametrize(
+    ("step", "module", "function"), [("merge", staging, "needed"), ("archive", archives, "_moved")]
+)
+def test_checkpoints_continue_while_a_step_fails_and_catch_up_later(
+    step, module, function, monkeypatch, caplog
+) -> None:
+    monkeypatch.setitem(archives.LISTED, "closes", 10)
+    lab = Lab()
+    open_lake(lab.storage, lambda: "lake")
+    metrics = Metrics(tuple(TOPICS), worker)
+    writer = lab.writer()
+    writer.checkpointer.tolerated = partial(tolerated, metrics)
+
+    def close(number) -> int:
+        lab.publish("exposures", exposure(f"u{number}", number))
+        lab.read_all(writer)
+        lab.checkpoint(writer, close=True)
+        return len(writer.base.segments if step == "merge" else writer.base.closes)
+
+    with monkeypatch.context() as broken:
+        broken.setattr(module, function, fail)
+        assert [close(number) for number in range(12)][-1] == 12
+    assert failures(metrics, step) == 2
+    assert f"partition 0: {step} failed, trying again later: unforeseen" in caplog.text
+
+    assert close(12) < 10
+    assert audited(lab).clean
+
+
+def test_losing_the_partition_is_no_failure_of_a_step() -> None:
+    metrics = Metrics(tuple(TOPICS), worker)
+    with pytest.raises(Fenced), tolerated(metrics, "compaction", 0):
+        raise Fenced("another writer")
+    assert failures(metrics, "compaction") == 0

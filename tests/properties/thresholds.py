@@ -1,0 +1,46 @@
+"""Shrinks the sizes at which the worker changes its ways, so that streams of a few rows cross them all."""
+
+import random
+
+import pytest
+
+from pipeline.decode import event_batch, fast_reader, spellings
+from pipeline.join import fates, open_events
+from pipeline.write import staging
+from sinks.committing import archives
+from sinks.formats import file_index, parquet, segments
+from sinks.maintenance import compaction, forgetting, generations, retention
+
+SMALL = (
+    (fast_reader, "_MOST_VALUES", (1, 2)),
+    (fast_reader, "_MOST_METRICS", (0, 1)),
+    (spellings, "_MOST_SPELLINGS", (0, 1)),
+    (spellings, "_MOST_FIELDS", (1, 2)),
+    (event_batch, "_MOST", (1, 3)),
+    (segments, "_BATCH_ROWS", (1, 2, 5)),
+    (segments, "_BATCH_BYTES", (1, 2_000)),
+    (staging, "_FANOUT", (2, 3)),
+    (staging, "_CLASSES", ((3, 8, 20), (5, 1_000))),
+    (open_events, "_MANY", (0, 1, 1_000)),
+    (fates, "_LEAST_BYTES", (1, 50)),
+    (archives, "LISTED", (dict.fromkeys(archives.LISTED, 1), dict.fromkeys(archives.LISTED, 3))),
+    (archives, "_LARGEST", (1, 4)),
+    (parquet, "ROW_GROUP_ROWS", (1, 3)),
+    (file_index, "_MOST_TAGS", (0, 1)),
+    (compaction, "ROW_GROUP_ROWS", (1, 3)),
+    (compaction, "TARGET", (15_000, 40_000)),
+    (compaction, "_ROUND_BYTES", (1, 30_000)),
+    (compaction, "_ROUND_FILES", (1, 5)),
+    (retention, "_ROUND_ROWS", (1, 5)),
+    (generations, "_CHUNK_ROWS", (1, 7)),
+    (generations, "_CHUNK_BYTES", (1, 3_000)),
+    (forgetting, "_PIECE_BYTES", (1, 500)),
+)
+"""Each threshold, with small values for it."""
+
+
+def shrink(rng: random.Random, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give most thresholds a small value; which ones, and which values, is random."""
+    for module, name, values in SMALL:
+        if rng.random() < 0.8:
+            monkeypatch.setattr(module, name, rng.choice(values))
