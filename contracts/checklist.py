@@ -21,7 +21,7 @@ from contracts.flag_files import (
 )
 from contracts.flag_reader import FieldPath
 from contracts.flags import DIMENSIONS, Contract, Metric, Route
-from contracts.margins import Margin
+from contracts.margins import DEFAULT_MARGIN, Margin
 from contracts.times import LATEST
 
 Severity = Literal["error", "warning"]
@@ -123,6 +123,7 @@ def breaches(contract: Contract, today: date) -> Iterator[Breach]:
     if contract.experiment is not None:
         yield from _test(contract.experiment)
         yield from _rollback(contract.experiment)
+        yield from _unguarded(contract)
         yield from _bounds(contract, contract.experiment)
         yield from _costs(contract)
         yield from _decision(contract, contract.experiment, today)
@@ -249,6 +250,17 @@ def _rollback(experiment: Experiment) -> Iterator[Breach]:
     ):
         if kinds and kind not in kinds and (rule != "segments" or experiment.attributes != ()):
             yield rule, ("experiment", "rollbackWhen"), f"has no rule for {what}"
+
+
+def _unguarded(contract: Contract) -> Iterator[Breach]:
+    """Yield a primary metric that a rule could compare with control, if none does."""
+    rules = contract.rollback_rules.values()
+    compared = {rule.metric for rule in rules if isinstance(rule, ComparisonRule)}
+    for metric in contract.fact_metrics if rules and contract.control else ():
+        if metric.role == "primary" and metric.name not in compared:
+            example = f"{{metric: {metric.name}, worseBy: {metric.margin or DEFAULT_MARGIN}}}"
+            what = f"has no rule that compares {metric.name} with control; add one, such as {example}"
+            yield "rollback-plan", ("experiment", "rollbackWhen"), what
 
 
 def _bounds(contract: Contract, experiment: Experiment) -> Iterator[Breach]:

@@ -17,13 +17,14 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import MINUTE
+from contracts.durations import DAY, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
 from pipeline.clock import Clock
 from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from pipeline.write.producer import OutgoingRecord, deliver
+from signals.comparison_evaluator import ComparisonEvaluator
 from signals.evaluator import Evaluator
 from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
 from signals.segment_evaluator import SegmentEvaluator
@@ -96,6 +97,7 @@ class Signaller:
             out_of_orderness=settings.out_of_orderness,
             is_backfill=is_backfill,
         )
+        self._comparisons = ComparisonEvaluator(storage, self._store)
         self._segments = SegmentEvaluator(
             storage,
             self._store,
@@ -114,6 +116,7 @@ class Signaller:
         """Signals that were not published at the last look. Their workers normally publish them before the next one."""
         self._publishing = _Lane()
         self._window_rules = _Lane()
+        self._comparison_rules = _Lane()
         self._segment_rules = _Lane()
         self._has_judged = False
         """Until then, judging reads the events of hours, which it does once."""
@@ -160,11 +163,12 @@ class Signaller:
                 self._judging_since.setdefault(contract.flag_key, self._clock.now())
             self._window_rules.start(self._judge_windows, mono)
             if self._evaluator.read_through is not None:
+                self._comparison_rules.start(self._judge_comparisons, mono)
                 self._segment_rules.start(self._judge_segments, mono)
 
     async def finish(self, *, judges: bool) -> None:
         """Wait for running work, then judge and publish for the last time."""
-        for lane in (self._window_rules, self._segment_rules, self._publishing):
+        for lane in (self._window_rules, self._comparison_rules, self._segment_rules, self._publishing):
             if lane.task is not None:
                 await lane.task
         if judges and self._is_needed:
@@ -181,7 +185,9 @@ class Signaller:
         }
 
     def _progress(self) -> list[RuleProgress]:
-        evaluated = {"window": self._evaluator.evaluated, "segment": self._segments.evaluated}
+        compared = self._comparisons.evaluated
+        recent = {flag: min(time, compared.get(flag, time)) for flag, time in self._evaluator.evaluated.items()}
+        evaluated = {"window": recent, "segment": self._segments.evaluated}
         return [
             RuleProgress(contract.flag_key, rules, evaluated[rules].get(contract.flag_key))
             for contract in self._contracts
@@ -204,6 +210,13 @@ class Signaller:
         pause = _pause_since(spent, _WINDOW_SHARE) if self._has_judged else 0
         self._window_rules.due_at = began + min(max(INTERVAL, pause), _LONGEST_INTERVAL)
         self._has_judged = True
+
+    def _judge_comparisons(self) -> None:
+        """Compare with control, unless the worker is reading a backlog that is too old to act on."""
+        until = self._evaluator.read_through
+        if until is not None and until > self._clock.now() - DAY:
+            self._tried(lambda: self._note(self._comparisons.evaluate(self._contracts, until)))
+        self._comparison_rules.due_at = self._clock.mono() + _LONGEST_INTERVAL
 
     def _judge_segments(self) -> None:
         """Judge the segment rules of the next flag. One that fails is due again after all others."""
@@ -228,6 +241,7 @@ class Signaller:
     def _judge_all(self) -> None:
         """Judge everything that is due, without pauses."""
         self._judge_windows()
+        self._judge_comparisons()
         self._waiting.clear()
         self._tried(self._queue_segments)
         while self._waiting:

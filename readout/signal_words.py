@@ -31,9 +31,9 @@ def amount(value: float | None, measure: str) -> str:
     """Return a value of a curve."""
     if value is None:
         return "–"
-    if measure in {"share", "points"}:
-        digits = f"{value * 100:.0f}" if value >= _TENTH else f"{value * 100:.2g}"
-        return f"{digits}{'%' if measure == 'share' else ' points'}"
+    if measure in {"share", "points", "relative"}:
+        digits = f"{value * 100:.0f}" if abs(value) >= _TENTH else f"{value * 100:.2g}"
+        return f"{digits}{' points' if measure == 'points' else '%'}"
     if measure == "minutes":
         return f"{value:.3g} min" if value >= 1 or value == 0 else f"{value * 60:.0f} s"
     return f"{value:,.4g}"
@@ -75,6 +75,8 @@ def fired(rule: Json) -> str:
 def verdict(rule: Json) -> str:
     """Say in one or two sentences what a rule would have done, and what to make of it."""
     needed, most, window = rule["minimum_units"], rule["most_units"], rule["window_minutes"]
+    if not most and not could_fire(rule):
+        return "It could not fire: no units had a value for it."
     if not could_fire(rule):
         span = f" in {window:g} minutes" if window else " at a full hour"  # when segments are compared
         hours = math.ceil(window * needed / most / 60) if window and most else 0
@@ -113,4 +115,6 @@ def quiet(rule: Json) -> str:
     """Return the strictest bound that would have been quiet, as the flag file has it."""
     if rule["quiet"] is None:
         return ""
+    if rule["measure"] == "relative":
+        return f"{rule['quiet'] * 100:g}%"
     return f"{rule['quiet'] / 60_000_000:g}m" if rule["measure"] == "minutes" else f"{rule['quiet']:g}"

@@ -1,7 +1,8 @@
 """What the rollback rules of a flag file would have done in the past, with the code that workers run."""
 
+import math
 from bisect import bisect_left
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,13 +16,16 @@ import pyarrow.compute as pc
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
+from signals.comparison import Comparison
 from signals.detector import WATCHED, Detector, Stretch, Watch
+from signals.recent import PLENTY, sampled
 from signals.segment_harm import SegmentHarm
 from signals.store import SignalStore
 from signals.windows import STEP, Floats, Sightings, together
 from sinks.committing.lineage import read_lake
 from sinks.formats.arrays import Integers
 from sinks.query.snapshot import take_snapshot
+from sinks.query.sql_text import literal
 from sinks.storage import open_storage
 from sinks.views import connect, explained
 
@@ -29,6 +33,8 @@ Json = dict[str, Any]
 
 _BATCH: Final = 1_000_000  # events that are in memory with all their columns
 _POINTS: Final = 240  # of a curve
+
+_OF_FLAG: Final = "(FROM (FROM events UNION ALL BY NAME FROM open_events) WHERE flag_key = {flag})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +49,19 @@ class History:
     seen: Mapping[str, Sightings]
     """By the name of a rule: what it needs of the events."""
 
+    def judged_by(self, detector: Detector[Any]) -> tuple[Sightings, Stretch]:
+        """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
+        seen = self.seen[detector.name]
+        one_in = 1
+        if isinstance(detector, Comparison):
+            at_once = len(seen) * min(detector.reach / (self.until - self.since), 1)
+            one_in = max(math.ceil(at_once / PLENTY), 1)
+            seen = sampled(seen, one_in)
+        return seen, Stretch(self.since, self.until, one_in=one_in)
+
     def watches(self, detector: Detector[Any]) -> list[Watch]:
         """Return what a rule sees of the whole flag, or of each variation that had traffic."""
-        found = [*detector.watch(self.seen[detector.name], Stretch(self.since, self.until))]
+        found = [*detector.watch(*self.judged_by(detector))]
         return [each for each in found if np.any(each.numbers.get("units", 1))] or found
 
 
@@ -61,28 +77,37 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
 
     `version` is that of the flag's latest contract in the lake.
     """
-    columns = ", ".join(f'"{name}"' for name in WATCHED if name != "record_time")  # all have arrived by now
+    flag_key = detectors[0].contract.flag_key
     parts: dict[str, list[Sightings]] = {detector.name: [] for detector in detectors}
     first, last, events = until, since, 0
-    with closing(connect(lake, flag=detectors[0].contract.flag_key, flag_views=False)) as connection:
-        found = connection.sql(
-            f"SELECT {columns}, NULL::TIMESTAMPTZ AS record_time FROM all_events "  # noqa: S608 - our own columns
-            "WHERE flag_key = ? AND event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)",
-            params=[detectors[0].contract.flag_key, since, until],
-        )
+    with closing(connect(lake, flag=flag_key, flag_views=False)) as connection:
         try:
-            for batch in found.to_arrow_reader(_BATCH):
-                table = pa.table(batch)
+            for table in _read(connection, _OF_FLAG.format(flag=literal(flag_key)), since, until):
                 times = pc.min_max(table["event_time"].cast(pa.int64())).as_py()
                 first, last, events = min(first, times["min"]), max(last, times["max"]), events + len(table)
                 for detector in detectors:
                     parts[detector.name].append(detector.sightings(table))
+            readers = [detector for detector in detectors if detector.reads_tables]
+            for table in _read(connection, "unit_events", since, until) if readers else ():
+                for detector in readers:
+                    parts[detector.name].append(detector.sightings_without_flag(table))
         except duckdb.Error as error:
             raise explained(str(lake), error) from None
     seen = {name: together(part) for name, part in parts.items()}
     seen |= {each.name: each.units(str(lake), version) for each in detectors if isinstance(each, SegmentHarm)}
     judged = SignalStore(open_storage(str(lake))).judged() or 0  # silence continues after the last event
     return History(first, max(last + STEP, min(judged, until)), events, seen)
+
+
+def _read(connection: duckdb.DuckDBPyConnection, relation: str, since: int, until: int) -> Iterator[pa.Table]:
+    """Yield the events of a span of time, with the `WATCHED` columns that they have. All have arrived by now."""
+    names = ", ".join(literal(name) for name in WATCHED if name != "record_time")
+    found = connection.sql(
+        f"SELECT COLUMNS(name -> name IN ({names})), NULL::TIMESTAMPTZ AS record_time FROM {relation} "  # noqa: S608
+        "WHERE event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)",
+        params=[since, until],
+    )
+    return map(pa.table, found.to_arrow_reader(_BATCH))
 
 
 def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
@@ -99,7 +124,7 @@ def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
 
 def _rule(detector: Detector[Any], history: History) -> Json:
     scale, watches = detector.scale(), history.watches(detector)
-    changes = detector.episodes(history.seen[detector.name], Stretch(history.since, history.until), {})
+    changes = detector.episodes(*history.judged_by(detector), {})
     signals = {signal.id: signal for signal in changes}  # as they were in the end
     units = max((int(np.max(each.numbers.get("units", scale.units))) for each in watches), default=0)
     worst = min if scale.worse == "below" else max

@@ -4,6 +4,7 @@ A detector judges one rule of a flag file on any stretch of events. Workers judg
 `evidence backtest` the history of a lake; the same events give the same answer.
 """
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -17,17 +18,17 @@ import pyarrow.compute as pc
 from contracts.columns import Kind
 from contracts.durations import HOUR, MINUTE
 from contracts.flag_files import RollbackRule
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract
 from contracts.placement import murmur2_partition
 from contracts.times import format_time
-from signals.signal import Action, Evidence, RuleKind, Scope, Signal, signal_id
-from signals.windows import STEP, Floats, Sightings
+from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Scope, Signal, signal_id
+from signals.windows import STEP, Floats, Sightings, together
 from sinks.formats.arrays import Booleans, Coded, Integers, times
 from sinks.query.sql_text import literal
 
 WATCHED: Final = [
     *("kind", "event_time", "record_time", "unit_id", "variation", "event", "model_route", "contract_version"),
-    *("fallback_used", "failed", "cancelled", "values", "guardrail", "severity", "confirmed"),
+    *("fallback_used", "failed", "cancelled", "values", "guardrail", "severity", "confirmed", "segments"),
 ]
 """The columns of events that detectors read, as in `contracts.columns.EVENT`."""
 
@@ -41,6 +42,15 @@ LEAST_UNITS: Final = 100
 Rule = TypeVar("Rule", bound=RollbackRule)
 
 
+class Carried(NamedTuple):
+    """What a rule that compares with control knows of the units that entered before a time."""
+
+    through: int
+    """µs."""
+    wealth: list[list[float]] | None = None
+    """As in `signals.betting`; None if the rule begins at that time."""
+
+
 class Stretch(NamedTuple):
     """The windows that end after `since` and not after `until`; times are µs."""
 
@@ -50,6 +60,7 @@ class Stretch(NamedTuple):
     """When the last signal of a scope has ended: what happened before counts as harmless."""
     one_in: int = 1
     """Of how many units one was seen, chosen at random."""
+    carried: Mapping[Scope, Carried] = MappingProxyType({})
 
     def ends(self, step: int = STEP) -> Integers:
         """Return the ends of the windows."""
@@ -60,8 +71,8 @@ class Scale(NamedTuple):
     """How a backtest shows what a rule measures."""
 
     title: str
-    measure: Literal["events", "minutes", "share", "mean", "points", "loss"]
-    """`points` and `loss` are differences to control: of shares, and in the metric's own unit."""
+    measure: Literal["events", "minutes", "share", "mean", "points", "loss", "relative"]
+    """The last three are differences to control: of shares, in the metric's own unit, and as a share of control."""
     limit: float
     """What was measured may not exceed it, or not fall below it."""
     window: int = 0
@@ -86,10 +97,12 @@ class Watch:
     closeness: Floats
     """How close the rule comes to firing, from 0; it fires at 1 or more."""
     numbers: Mapping[str, Floats]
-    """What was counted, for the evidence of a signal."""
+    """What was counted, for the evidence of a signal; NaN where it is not known."""
     is_over: Callable[[Signal], Booleans]
     """Returns in which windows the harm of a signal is over."""
     segment: str | None = None
+    curve: Floats | None = None
+    """What a chart shows, if that is none of the numbers."""
 
     @property
     def scope(self) -> Scope:
@@ -103,6 +116,7 @@ class Watch:
     def signal(self, window: int) -> Signal:
         """Return the signal that the rule raises if it fires in the window with this number."""
         numbers = {name: float(values[window]) for name, values in self.numbers.items()}
+        numbers = {name: value for name, value in numbers.items() if not math.isnan(value)}
         since, until = int(self.since[window]), int(self.until[window])
         return self.detector.signal(self.variation, since, until, numbers, self.segment)
 
@@ -119,6 +133,8 @@ class Detector(ABC, Generic[Rule]):
     kind: ClassVar[RuleKind]
     reads: ClassVar[Kind | None] = None
     """The kind of events that its signals are about, if it is one."""
+    reads_tables: ClassVar[bool] = False
+    """Whether it needs the events of closed windows too, and those without a flag."""
 
     @property
     def bound_field(self) -> str:
@@ -147,6 +163,10 @@ class Detector(ABC, Generic[Rule]):
     def sightings(self, events: pa.Table) -> Sightings:
         """Return what the rule needs of the events of its flag; the columns are `WATCHED`."""
 
+    def sightings_without_flag(self, events: pa.Table) -> Sightings:  # noqa: ARG002
+        """Return what the rule needs of rows of `unit_events`, with those of the `WATCHED` columns that they have."""
+        return together([])
+
     @abstractmethod
     def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
         """Yield what the rule sees of each variation, or of the whole flag."""
@@ -165,7 +185,7 @@ class Detector(ABC, Generic[Rule]):
 
     def measured(self, watch: Watch) -> Floats:
         """Return in each window what `scale` describes."""
-        return watch.numbers[self.scale().measure]
+        return watch.numbers[self.scale().measure] if watch.curve is None else watch.curve
 
     @abstractmethod
     def query(self, signal: Signal) -> str:
@@ -184,6 +204,8 @@ class Detector(ABC, Generic[Rule]):
         immediate, scoped = action.immediate, action.scoped
         if rollback and variation == rollback.default_variation:
             immediate = f"switch the feature off: {variation}, where a rollback leads, does harm itself"
+        elif numbers.get(TARGET_IS_HEALTHIER) == 0:
+            immediate = "look for a shared cause, such as a provider: a rollback would not help"
         if scoped and segment:
             scoped = f"{scoped} ({segment})"
         signal = Signal(
@@ -238,11 +260,16 @@ class Detector(ABC, Generic[Rule]):
         places = {name: place for place, name in enumerate(sorted(self.contract.variations))}
         seen = Sightings(
             time=times(events["event_time"]) if time is None else time,
-            unit=murmur2_partition(events["unit_id"].combine_chunks(), HASHES).astype(np.int64),
+            unit=hashes(events["unit_id"]),
             variation=Coded.of(events["variation"]).numbers(lambda name: places.get(name, -1)),
             value=np.ones(len(events)) if value is None else value,
         )
         return seen.at(seen.variation >= 0)
+
+
+def hashes(unit_ids: pa.ChunkedArray) -> Integers:
+    """Return the numbers that stand for units in sightings."""
+    return murmur2_partition(unit_ids.combine_chunks(), HASHES).astype(np.int64)
 
 
 def published_at(events: pa.Table) -> Integers:
@@ -267,11 +294,3 @@ def events_of(signal: Signal, which: str, before: int = 0) -> str:
 def by_variation(units: str, value: str) -> str:
     """Return a query for the number of units in each variation, and a value; `units` is the start that defines them."""
     return f"{units}\nSELECT variation, count(*) AS units, {value}\nFROM units GROUP BY variation ORDER BY variation"
-
-
-def reading_of(metric: Metric) -> str:
-    """Return the value that an event has for a metric, in SQL."""
-    if metric.field is None:
-        return "1"
-    value = f"values[{literal(metric.field)}]"
-    return f"CASE WHEN {value} IS NOT NULL THEN 1 END" if metric.aggregate == "count" else value

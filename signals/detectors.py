@@ -3,8 +3,17 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from contracts.flag_files import FailureRule, FallbackRule, GuardrailRule, MetricRule, SegmentRule, TelemetryRule
+from contracts.flag_files import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GuardrailRule,
+    MetricRule,
+    SegmentRule,
+    TelemetryRule,
+)
 from contracts.flags import Contract
+from signals.comparison import Comparison
 from signals.detector import Detector
 from signals.fallbacks import Fallbacks
 from signals.missing_telemetry import MissingTelemetry
@@ -15,6 +24,7 @@ from signals.severe_issue import SevereIssue
 KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
     GuardrailRule: SevereIssue,
     TelemetryRule: MissingTelemetry,
+    ComparisonRule: Comparison,
     MetricRule: MetricBound,
     FallbackRule: Fallbacks,
     FailureRule: Failures,
@@ -24,5 +34,4 @@ KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
 
 def detectors_of(contract: Contract) -> list[Detector[Any]]:
     """Return a detector for each rollback rule of a flag file."""
-    rules = contract.rollback_rules.items()
-    return [KINDS[type(rule)](contract, name, rule) for name, rule in rules if type(rule) in KINDS]
+    return [KINDS[type(rule)](contract, name, rule) for name, rule in contract.rollback_rules.items()]

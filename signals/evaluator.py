@@ -13,6 +13,7 @@ from contracts.durations import DAY, HOUR
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
+from signals.comparison import Comparison
 from signals.detector import Detector, Stretch
 from signals.detectors import detectors_of
 from signals.missing_telemetry import MissingTelemetry
@@ -109,7 +110,7 @@ class Evaluator:
         yield from self._abandoned(detectors, until)
         judged = self._signals.judged()
         since = max(until - _FIRST if judged is None else judged, now - _LONGEST)
-        window_rules = [detector for detector in detectors if not isinstance(detector, SegmentHarm)]
+        window_rules = [detector for detector in detectors if not isinstance(detector, Comparison | SegmentHarm)]
         failed: set[str] = set()
         for start in range(since, until, _SLICE):
             yield from self._judge_windows(window_rules, start, min(start + _SLICE, until), failed)

@@ -96,7 +96,7 @@ class Fallbacks(MarkedExposures[FallbackRule]):
         if not signal.evidence.numbers.get(_OTHER_MODELS) or route.model_pattern is None:
             return self.column
 
-        answered = f"variation = {literal(variation)} AND {_ANSWERED}"
+        answered = f"variation = {literal(variation)} AND {_ANSWERED} AND model_route IS NOT NULL"
         is_planned = _runs(route)
         earlier = events_of(signal, f"{answered} AND NOT fallback_used AND {is_planned}", before=self.reach)
         first_match = f"SELECT min(event_time) FROM all_events WHERE {earlier}"  # noqa: S608 - `literal` escapes

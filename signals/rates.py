@@ -6,7 +6,7 @@ true rate were the bound, so a healthy rate near the bound raises no alarm.
 
 import math
 from abc import abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import ClassVar, Final, TypeVar, assert_never
@@ -29,15 +29,15 @@ from signals.detector import (
     by_variation,
     events_of,
     length_of,
-    reading_of,
 )
+from signals.readings import is_read_sql, reading_sql, readings
 from signals.rollbacks import is_rolled_back
 from signals.signal import Signal
 from signals.spans import SLOWLY, Look, Rates, judged, means, shares, spans
+from signals.target import Target, stand_in
 from signals.windows import STEP, Floats, Sightings, by_unit, each_once, together, without_outliers
-from sinks.formats.arrays import Booleans, Coded, entries
+from sinks.formats.arrays import Booleans
 from sinks.query.metrics import aggregated
-from sinks.query.sql_text import literal
 
 LATEST: Final = HOUR
 """How long metrics wait for outcomes that are published late, in µs; then nobody uses the flag any more."""
@@ -106,20 +106,20 @@ class RateDetector(Detector[_Rule]):
         if stretch.after:
             seen = self._without_harm(seen, [stretch.after.get(self.scope(name), 0) for name in names])
         rates = self._rates(seen, Look(windows, lengths, len(names), self.rule.minimum_units / stretch.one_in))
-        numbers = {
-            name: of * (stretch.one_in if name in {"units", "affected"} else 1) for name, of in rates.numbers.items()
-        }
-        if stretch.one_in > 1:
-            numbers["one_in"] = np.full_like(numbers["units"], stretch.one_in)
+        compared = stand_in(self.contract)
         for place, name in enumerate(names):
+            target = Target(rates, place, names.index(compared)) if compared and compared != name else None
+            numbers = {number: values[place] for number, values in rates.numbers.items()}
+            if target:
+                numbers |= target.numbers()
             yield Watch(
                 detector=self,
                 variation=name,
                 since=windows - rates.length[place],
                 until=windows,
                 closeness=rates.closeness[place],
-                numbers={name: of[place] for name, of in numbers.items()},
-                is_over=partial(_is_over, rates, traffic, place),
+                numbers=_scaled_up(numbers, stretch.one_in),
+                is_over=partial(_is_over, rates, traffic, place, target),
             )
 
     def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
@@ -179,6 +179,17 @@ class RateDetector(Detector[_Rule]):
         beyond = (seen.value > 0) == is_upper if is_yes else is_beyond(seen.value)
         return judged(shares(by_unit(replace(seen, value=beyond.astype(float))), aggregate, look), self.allowed, look)
 
+    def summary(self, signal: Signal) -> str:
+        if signal.rollback_helps:
+            return self.finding(signal)
+        rate = signal.evidence.numbers["target"]
+        figure = f"{rate:g}" if self.metric.kind == "mean" else f"{100 * rate:.3g}%"
+        return f"{self.finding(signal)}, but {stand_in(self.contract)} has {figure}"
+
+    @abstractmethod
+    def finding(self, signal: Signal) -> str:
+        """Say how the variation compares with the threshold."""
+
     def query(self, signal: Signal) -> str:
         name = "mean" if self.metric.kind == "mean" else "share"
         return by_variation(self.affected(signal)[0], f"avg(value::DOUBLE) AS {name}")
@@ -205,7 +216,7 @@ class MarkedExposures(RateDetector[_Rule]):
     def condition(self, signal: Signal) -> str:
         """Return whether an exposure has the mark, in SQL."""
 
-    def summary(self, signal: Signal) -> str:
+    def finding(self, signal: Signal) -> str:
         _, share, lately, allowed = _figures(signal)
         return f"{share} {self.have}{lately}; the threshold is {allowed}"
 
@@ -235,9 +246,9 @@ class Failures(MarkedExposures[FailureRule]):
     def condition(self, signal: Signal) -> str:  # noqa: ARG002
         return "failed OR cancelled" if self.rule.cancelled else "failed"
 
-    def summary(self, signal: Signal) -> str:
-        summary = super().summary(signal)
-        return f"{summary}, including cancelled calls" if self.rule.cancelled else summary
+    def finding(self, signal: Signal) -> str:
+        finding = super().finding(signal)
+        return f"{finding}, including cancelled calls" if self.rule.cancelled else finding
 
 
 class MetricBound(RateDetector[MetricRule]):
@@ -270,17 +281,9 @@ class MetricBound(RateDetector[MetricRule]):
 
     def sightings(self, events: pa.Table) -> Sightings:
         """Return the outcomes that the metric reads, and exposures if units without an outcome count."""
-        metric, outcomes = self.metric, events.filter(pc.equal(events["kind"], "outcome"))
-        is_meant = Coded.of(outcomes["event"]).where(metric.event.__eq__)
-        rows, value = np.flatnonzero(is_meant), None
-        if metric.field is not None:
-            names, values, row = entries(outcomes["values"])
-            found = np.flatnonzero(Coded.of(names).where(metric.field.__eq__) & is_meant[row])
-            rows = row[found]
-            if self.contract.metric(metric.name).aggregate != "count":
-                value = values.to_numpy()[found]
-        seen = self.as_sightings(outcomes.select(["event_time", "unit_id", "variation"]).take(rows), value)
-        if metric.missing is None:
+        rows, values = readings(self.contract.metric(self.rule.metric), events)
+        seen = self.as_sightings(events.select(["event_time", "unit_id", "variation"]).take(rows), values)
+        if self.metric.missing is None:
             return seen
         exposures = events.filter(pc.equal(events["kind"], "exposure"))
         return together([seen, self.as_sightings(exposures, np.zeros(len(exposures)))])
@@ -291,7 +294,7 @@ class MetricBound(RateDetector[MetricRule]):
             return 0
         return min(max(until - int(seen.time.max()), 0), LATEST) // STEP * STEP
 
-    def summary(self, signal: Signal) -> str:
+    def finding(self, signal: Signal) -> str:
         units, share, lately, allowed = _figures(signal)
         name, numbers, bound = self.rule.metric, signal.evidence.numbers, f"{signal.evidence.bound:g}"
         if "mean" in numbers:
@@ -313,8 +316,8 @@ class MetricBound(RateDetector[MetricRule]):
         )
 
     def affected(self, signal: Signal) -> tuple[str, str]:
-        metric, reading = self.metric, reading_of(self.contract.metric(self.rule.metric))
-        value, which = aggregated(metric.aggregate, "value"), f"event = {literal(metric.event)}"
+        metric, reading = self.metric, reading_sql(self.contract.metric(self.rule.metric))
+        value, which = aggregated(metric.aggregate, "value"), is_read_sql(metric)
         harm = "value" if self.is_upper else "-value"
         if metric.kind != "mean":
             value += f" {'>' if self.is_upper else '<'} {_HALF if metric.kind == 'proportion' else self.bound}"
@@ -329,8 +332,18 @@ def is_set(column: pa.ChunkedArray) -> Booleans:
     return np.asarray(pc.fill_null(column, fill_value=False))
 
 
-def _is_over(rates: Rates, traffic: Sightings, variation: int, signal: Signal) -> Booleans:
-    return rates.is_over(variation, signal) | is_rolled_back(traffic, variation, rates.windows)
+def _scaled_up(numbers: Mapping[str, Floats], one_in: int) -> Mapping[str, Floats]:
+    """Return the numbers of a sample of one unit in so many, as estimates for all units."""
+    if one_in == 1:
+        return numbers
+    counts = {name: numbers[name] * one_in for name in ("units", "affected", "target_units") if name in numbers}
+    return {**numbers, **counts, "one_in": np.full_like(numbers["units"], one_in)}
+
+
+def _is_over(rates: Rates, traffic: Sightings, variation: int, target: Target | None, signal: Signal) -> Booleans:
+    """Return in which windows a signal ends. Shared harm ends with the target's, so that a new signal can roll back."""
+    is_over = rates.is_over(variation, signal) | is_rolled_back(traffic, variation, rates.windows)
+    return is_over | target.has_recovered_alone(signal) if target else is_over
 
 
 def _figures(signal: Signal) -> tuple[str, str, str, str]:

@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from contracts.columns import TIMESTAMP, Kind
 from signals.detector import WATCHED, Detector
 from signals.signal import OffsetRange, Signal
+from signals.table_events import EventsWithoutFlag, closed_events
 from signals.windows import Sightings, together
 from sinks.committing.manifest import Manifest, SegmentRef
 from sinks.formats.arrays import Coded
@@ -46,6 +47,7 @@ class RecentEvents:
         self._storage = storage
         self._plenty = plenty
         self._is_complete = False
+        self._without_flag = EventsWithoutFlag(storage)
         self._seen: dict[Detector[Any], Sightings] = {}
         self._next: dict[tuple[int, str], int] = {}
         """By partition and topic: the first offset that was not read."""
@@ -59,14 +61,23 @@ class RecentEvents:
 
         Raises FileNotFoundError if a segment was deleted meanwhile: then there are newer manifests.
         """
-        if not self._is_complete or [*self._seen] != [*detectors] or self._is_sparse():
-            self._seen, self._next = {detector: together([]) for detector in detectors}, {}
-            self.one_in.clear()
+        is_anew = not self._is_complete or [*self._seen] != [*detectors] or self._is_sparse()
         self._is_complete = False  # after an error, all is read again
+        if is_anew:
+            self._seen = {detector: together([]) for detector in detectors}
+            self._next = {}
+            self._without_flag = EventsWithoutFlag(self._storage)
+            self.one_in.clear()
         self._seen = {each: seen.at(seen.time >= since - each.reach) for each, seen in self._seen.items()}
-        for events in self._news(manifests, since - max((each.reach for each in detectors), default=0)):
+
+        earliest = since - max((detector.reach for detector in detectors), default=0)
+        for events in self._news(manifests, earliest) if detectors else ():
             self._add(events)
-            self._thin()
+        if flags := {detector.contract.flag_key for detector in detectors if detector.reads_tables}:
+            for events in closed_events(self._storage, flags, earliest) if is_anew else ():
+                self._add(events)
+            for events in self._without_flag.read(earliest):
+                self._add_without_flag(events)
         self._next = {
             (manifest.partition, topic.name): topic.next_offset
             for manifest in manifests
@@ -74,6 +85,10 @@ class RecentEvents:
         }
         self._is_complete = True
         return self._seen
+
+    def forget(self) -> None:
+        """Read everything again the next time."""
+        self._is_complete = False
 
     def _news(self, manifests: Iterable[Manifest], since: int) -> Iterator[pa.Table]:
         """Yield the events since a time that were not read yet: few tables, as each takes a while for each rule."""
@@ -100,6 +115,13 @@ class RecentEvents:
                 for detector in detectors:
                     seen = self._kept(flag_key, detector.sightings(of_flag))
                     self._seen[detector] = together([self._seen[detector], seen])
+        self._thin()
+
+    def _add_without_flag(self, events: pa.Table) -> None:
+        for detector, earlier in self._seen.items():
+            seen = self._kept(detector.contract.flag_key, detector.sightings_without_flag(events))
+            self._seen[detector] = together([earlier, seen])
+        self._thin()
 
     def _thin(self) -> None:
         """Keep half of the units of the largest flag until all fits."""
@@ -125,7 +147,7 @@ class RecentEvents:
 
     def _kept(self, flag: str, seen: Sightings) -> Sightings:
         one_in = self.one_in[flag]
-        return seen if one_in == 1 else seen.at((seen.unit >> _LOW_BITS) % one_in == 0)
+        return seen if one_in == 1 else sampled(seen, one_in)
 
     def offsets(self, manifests: Iterable[Manifest], signal: Signal, kind: Kind | None) -> tuple[OffsetRange, ...]:
         """Return where the events of a signal are in their topics: those of one kind, or all."""
@@ -151,6 +173,11 @@ class RecentEvents:
             recent = pc.greater_equal(events["event_time"], pa.scalar(since, TIMESTAMP))
             if pc.any(recent).as_py():
                 yield events.filter(recent)
+
+
+def sampled(seen: Sightings, one_in: int) -> Sightings:
+    """Return the events of one unit in so many."""
+    return seen.at((seen.unit >> _LOW_BITS) % one_in == 0)
 
 
 def _unread(events: pa.Table, first: Mapping[str, int]) -> pa.Table:

@@ -7,7 +7,7 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import MINUTE
+from contracts.durations import DAY, HOUR, MINUTE
 from signals.windows import STEP, Floats, Sightings, by_unit, counted, units_seen
 from sinks.formats.arrays import Booleans, Integers
 
@@ -37,6 +37,19 @@ def is_rolled_back(seen: Sightings, variation: int, windows: Integers) -> Boolea
     """Return at the end of which windows the variation has stopped getting units."""
     seen = by_unit(seen.at((seen.time >= windows[0] - REACH) & (seen.time < windows[-1])))
     return _is_reassigned(seen, variation, windows) | _is_switched_off(seen, variation, windows)
+
+
+def is_abandoned(seen: Sightings, variation: int, times: Integers) -> Booleans:
+    """Return at which times the variation has had no events for a day, or for an hour although many were expected."""
+    own = np.sort(seen.time[seen.variation == variation])
+    every = np.sort(seen.time)
+
+    def count(events: Integers, length: int) -> Integers:
+        return np.searchsorted(events, times) - np.searchsorted(events, times - length)
+
+    expected = count(own, DAY) / np.maximum(count(every, DAY), 1) * count(every, HOUR)
+    is_missed: Booleans = (count(own, HOUR) == 0) & (expected >= _EXPECTED)
+    return is_missed | np.equal(count(own, DAY), 0)
 
 
 def restarts(seen: Sightings, variation: int, since: int, until: int) -> Integers:

@@ -20,7 +20,8 @@ from contracts.flag_files import SegmentRule
 from contracts.flags import Metric, load_contract
 from contracts.lookalikes import most_alike
 from contracts.times import format_time
-from signals.detector import Detector, Scale, Stretch, Watch, by_variation, reading_of
+from signals.detector import Detector, Scale, Stretch, Watch, by_variation
+from signals.readings import is_in_window_sql, is_read_sql, reading_sql
 from signals.rollbacks import restarts
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, together
@@ -60,13 +61,13 @@ _UNITS: Final = """\
 WITH readings AS (  -- each once, however often it was sent
   SELECT DISTINCT unit_id, variation, event_time, checksum, {reading} AS value
   FROM all_events
-  WHERE flag_key = {flag} AND event = {event}
+  WHERE flag_key = {flag} AND {is_read}
 ), units AS (  -- so far: the metric windows of some units are still open
   SELECT variation, unit_id, {value} AS {metric}
   FROM {view} JOIN readings USING (unit_id, variation)
   WHERE attributes[{attribute}] = {segment}
     AND window_start >= '{since}' AND window_start < '{until}'
-    AND event_time < window_start + INTERVAL {window} SECOND AND value IS NOT NULL
+    AND {is_in_window} AND value IS NOT NULL
   GROUP BY variation, unit_id
 )"""
 
@@ -193,10 +194,10 @@ class SegmentHarm(Detector[SegmentRule]):
             metric=name,
             view=quoted(view_name("units", signal.flag_key)),
             flag=literal(signal.flag_key),
-            event=literal(metric.event),
-            reading=reading_of(metric),
+            is_read=is_read_sql(metric),
+            reading=reading_sql(metric),
             value=as_counted(metric, aggregated(metric.aggregate, "value", "checksum")),
-            window=metric.window_us // 1_000_000,
+            is_in_window=is_in_window_sql(metric, "window_start"),
             attribute=literal(self.rule.attribute),
             segment=literal((signal.segment or "").partition("=")[2]),
             since=format_time(signal.evidence.since),

@@ -16,9 +16,12 @@ from contracts.times import format_time, parse_time
 
 SIGNALS_TOPIC: Final = "rollback_signals"
 
-RuleKind = Literal["severe_issue", "telemetry_missing", "metric", "fallbacks", "failures", "segment_harm"]
+RuleKind = Literal["severe_issue", "telemetry_missing", "metric", "fallbacks", "failures", "segment_harm", "comparison"]
 
 Severity = Literal["warning", "severe"]
+
+TARGET_IS_HEALTHIER: Final = "target_is_healthier"
+"""Among the numbers of a threshold rule's signal: 1 or 0. Absent if the rollback's target had no traffic."""
 
 _ID_LENGTH: Final = 16  # hexadecimal digits
 
@@ -91,6 +94,11 @@ class Signal(_Part):
     @property
     def scope(self) -> Scope:
         return Scope(self.flag_key, self.rule, self.variation, self.segment)
+
+    @property
+    def rollback_helps(self) -> bool:
+        """False if the variation that a rollback serves was seen to be no healthier."""
+        return self.evidence.numbers.get(TARGET_IS_HEALTHIER) != 0
 
     def is_open(self, now: int) -> bool:
         """Return whether the harm continues at a time, in µs."""

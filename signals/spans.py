@@ -131,6 +131,8 @@ class Rates:
     length: Integers
     """How far the numbers look back, in µs."""
     numbers: Mapping[str, Floats]
+    telling: Integers
+    """The number of the span that shows harm most clearly."""
     spans: Spans
     is_judged: Booleans
     """Which spans count, by span, any variation, and window."""
@@ -195,7 +197,7 @@ def judged(found: Spans, bound: float, look: Look, *, is_upper: bool = True) -> 
     else:
         numbers["mean"] = rate
     closeness = np.where(units >= look.minimum, closeness, 0.0)
-    return Rates(closeness, found.lengths[shown], numbers, found, is_judged, look.windows, bound, is_upper)
+    return Rates(closeness, found.lengths[shown], numbers, telling, found, is_judged, look.windows, bound, is_upper)
 
 
 def shares(

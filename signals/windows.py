@@ -19,7 +19,7 @@ STEP: Final = 20_000_000
 
 Floats = npt.NDArray[np.float64]
 
-_NEVER: Final = 2**62
+NEVER: Final = 2**62
 
 _HASH_BITS: Final = 32
 """More than those of the hash of a unit."""
@@ -80,8 +80,8 @@ def units_seen(seen: Sightings, window: int, aggregate: Aggregate) -> tuple[Sigh
     once, whatever it has done. A unit counts separately in each variation. The events are sorted as by `by_unit`.
     """
     is_new = is_first(seen.unit, seen.variation)
-    following = np.append(np.where(is_new, _NEVER, seen.time)[1:], _NEVER)[: len(seen)]
-    value = _aggregated(seen, np.cumsum(is_new), window, aggregate)
+    following = np.append(np.where(is_new, NEVER, seen.time)[1:], NEVER)[: len(seen)]
+    value = aggregates_so_far(seen, np.cumsum(is_new), window, aggregate)
     return Sightings(seen.time, seen.unit, seen.variation, value), np.minimum(seen.time + window, following)
 
 
@@ -120,7 +120,7 @@ def _times_log(factor: Floats, ratio: Floats) -> Floats:
     return np.where(factor > 0, factor * np.log(np.where(factor > 0, ratio, 1)), 0.0)
 
 
-def _aggregated(seen: Sightings, arm: Integers, window: int, aggregate: Aggregate) -> Floats:
+def aggregates_so_far(seen: Sightings, arm: Integers, window: int, aggregate: Aggregate) -> Floats:
     """Return the aggregate of each event and those of its arm in the window before; arms ascend from 1."""
     row = np.arange(len(seen))
     first = np.maximum.accumulate(np.where(is_first(arm), row, 0))

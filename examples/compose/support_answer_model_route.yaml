@@ -26,4 +26,6 @@ experiment:
     severe_quality_issue: {guardrails: [unsafe_answer, materially_wrong_answer], confirmed: true}
     telemetry_missing: {for: 10m}
     latency_guardrail: {metric: latency, above: 4000, window: 15m, minimumUnits: 200}
+    quality: {metric: resolved, worseBy: 0.03}
+    spend: {metric: cost, worseBy: 10%}
     fallback_guardrail: {above: 0.05, window: 15m, minimumUnits: 200}

@@ -13,5 +13,6 @@ experiment:
   primaryMetric: cost
   guardrailMetrics: [latency]
   rollbackWhen:
+    spend: {metric: cost, worseBy: 10%}
     fallbacks: {above: 0.05, window: 5m, minimumUnits: 20}
     failures: {failed: true, cancelled: true, above: 0.05, window: 5m, minimumUnits: 20}

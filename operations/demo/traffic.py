@@ -53,7 +53,7 @@ RESOLVED: Final = {
 }
 """The true share of units that each variation of the demo resolves."""
 
-HarmName = Literal["fallbacks", "failures", "latency", "segment", "unsafe", "silence"]
+HarmName = Literal["fallbacks", "failures", "latency", "quality", "cost", "segment", "unsafe", "silence"]
 
 _OFTEN: Final = 0.3
 """Share of units with a fallback, or with a call that fails."""
@@ -62,7 +62,9 @@ _RARELY: Final = 0.01
 _SLOWER: Final = 3
 """Times the latency."""
 _SEGMENT: Final = ("plan", "enterprise")
-_SEGMENT_RESOLVED: Final = 0.3
+_DEARER: Final = 1.5
+"""Times the cost."""
+_POORLY_RESOLVED: Final = 0.3
 
 ANY_PARTITION: Final = -1
 """Let the producer place the record, by its key."""
@@ -267,9 +269,12 @@ class Live:
         metrics = [(field, each) for each in bodies.contract.fact_metrics if (field := each.field) and field in body]
         if harm == "latency":
             body |= {field: _SLOWER * body[field] for field, metric in metrics if metric.kind == "quantile"}
-        if harm == "segment" and _traits(unit).attributes[_SEGMENT[0]] == _SEGMENT[1]:
+        if harm == "cost":
+            costs = [field for field, metric in metrics if metric.kind == "mean" and metric.goal == "decrease"]
+            body |= {field: round(_DEARER * body[field], 4) for field in costs}
+        if harm == "quality" or (harm == "segment" and _traits(unit).attributes[_SEGMENT[0]] == _SEGMENT[1]):
             good = [field for field, metric in metrics if metric.kind == "proportion" and metric.goal == "increase"]
-            body |= {field: self._rng.random() < _SEGMENT_RESOLVED for field in good}
+            body |= {field: self._rng.random() < _POORLY_RESOLVED for field in good}
         return "outcome", body
 
     def _faulty(self, body: dict[str, Any], bodies: Bodies) -> bytes:

@@ -80,6 +80,8 @@ def test_the_example_names_owner_decision_date_and_rollback_rules() -> None:
         "latency_guardrail": "MetricRule",
         "fallback_guardrail": "FallbackRule",
         "segment_harm": "SegmentRule",
+        "quality": "ComparisonRule",
+        "spend": "ComparisonRule",
     }
     rule = experiment.rollback_when["segment_harm"]
     assert isinstance(rule, SegmentRule)

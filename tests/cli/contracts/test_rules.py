@@ -73,6 +73,8 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
     ("rollback-bounds", [("worseBy: 0.05", "worseBy: 2")]),
     ("rollback-bounds", [("{for: 10m}", "{for: 7h}")]),
     ("rollback-bounds", [("{above: 0.05, window: 15m", "{above: 0.05, window: 26h")]),
+    ("rollback-plan", [("    quality:", "    # quality:")]),
+    ("rollback-bounds", [("worseBy: 0.03", "worseBy: 3")]),
     ("segments", [("    segment_harm", "    # segment_harm")]),
     ("segments", [("[locale, plan]", "[]"), ("    segment_harm", "    # segment_harm")]),
     ("owner", [("  owner: ai_platform\n", ""), ("  owner: support_ai\n", "")]),

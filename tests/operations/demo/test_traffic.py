@@ -134,13 +134,24 @@ def seen(messages: list[Message], variation: str) -> dict[HarmName, float]:
         "fallbacks": share(body["fallbackUsed"] for body in shown),
         "failures": share(body.get("failed", False) for body in shown),
         "latency": share(body["latencyMs"] > 4_000 for body in ended),
+        "quality": share(not body["resolvedWithoutEscalation"] for body in ended),
+        "cost": share(body["estimatedCost"] > 0.018 for body in ended),
         "segment": share(not body["resolvedWithoutEscalation"] for body in ended if body["unitId"] in best),
         "unsafe": share(body.get("confirmed", False) for body in own),
         "silence": 1 - 2 * len(own) / len(bodies),
     }
 
 
-HEALTHY: Final = {"fallbacks": 0, "failures": 0, "latency": 0, "segment": 0.35, "unsafe": 0, "silence": 0}
+HEALTHY: Final = {
+    "fallbacks": 0,
+    "failures": 0,
+    "latency": 0,
+    "quality": 0.35,
+    "cost": 0.05,
+    "segment": 0.35,
+    "unsafe": 0,
+    "silence": 0,
+}
 
 
 @pytest.mark.parametrize("variation", ["control", "candidate"])
@@ -150,7 +161,16 @@ def test_an_experiment_without_harm_is_healthy(variation: str) -> None:
 
 @pytest.mark.parametrize(
     ("harm", "share"),
-    [("fallbacks", 0.3), ("failures", 0.3), ("latency", 0.58), ("segment", 0.7), ("unsafe", 0.005), ("silence", 1)],
+    [
+        ("fallbacks", 0.3),
+        ("failures", 0.3),
+        ("latency", 0.58),
+        ("quality", 0.7),
+        ("cost", 0.39),
+        ("segment", 0.7),
+        ("unsafe", 0.005),
+        ("silence", 1),
+    ],
 )
 def test_a_harm_affects_only_the_candidate_and_only_after_its_start(harm: HarmName, share: float) -> None:
     begins = NOW + 500 * SECOND

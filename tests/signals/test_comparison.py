@@ -1,0 +1,204 @@
+"""A candidate that is worse than control is found, and one that only looks worse is not."""
+
+from contextlib import closing
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from benchmarks.comparison_alarms import FLAG, Release, detector_of, fires, hours_to_signal, traffic
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.flags import load_contract
+from signals.backtest import backtest, read_history
+from signals.comparison_evaluator import ComparisonEvaluator
+from signals.detector import Stretch
+from signals.detectors import detectors_of
+from signals.entries import ANY_VARIATION, EXPOSED, entries_of
+from signals.explanation import explanation
+from signals.recent import RecentEvents
+from signals.store import SignalStore
+from signals.windows import Sightings, together
+from sinks.committing.lineage import open_lake
+from sinks.storage import LocalStorage
+from sinks.views import connect
+from tests.pipeline import lab
+from tests.signals.traffic import START, contract_with, events
+
+
+def rng(seed=1):
+    return np.random.default_rng(seed)
+
+
+def signals_of(detector, seen, until):
+    return [*{signal.id: signal for signal in detector.episodes(seen, Stretch(0, until), {})}.values()]
+
+
+@pytest.mark.parametrize("metric", ["solved", "cost", "latency"])
+@pytest.mark.parametrize("split", [0.05, 0.5])
+def test_gross_harm_is_found_within_hours(metric, split):
+    assert hours_to_signal(Release(metric, split, harm=10, per_minute=100), rng()) < 3
+
+
+def test_harm_is_found_after_five_healthy_days():
+    assert hours_to_signal(Release(harm=4, onset=5 * DAY), rng()) < 16
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        Release(split=None, has_outage=True, per_minute=5),
+        Release("latency", split=None, has_outage=True, per_minute=5),
+        Release(good_delay=30),
+        Release(bad_delay=30),
+        Release(bad_delay=0.01),
+        Release("cost", bad_delay=0.01),
+        Release(harm=-4),
+    ],
+    ids=["outage", "slow outage", "late successes", "late failures", "early failures", "early costs", "better"],
+)
+def test_a_candidate_that_is_no_worse_stays(release):
+    assert not fires(release, rng(), 7 * DAY if release.has_outage else DAY)
+
+
+def test_a_few_busy_users_count_as_few():
+    assert not any(fires(Release("cost", returning=1, regulars=12), rng(seed), 12 * HOUR) for seed in range(10))
+
+
+def purchases(candidate_delay, candidate_share=0.5):
+    """Return two days of units, of which half buy something, in control after a minute."""
+    unit = np.arange(20_000)
+    time, variation = unit * (2 * DAY // len(unit)), unit % 2
+    buys = rng().random(len(unit)) < np.where(variation == 0, candidate_share, 0.5)
+    bought = Sightings(time + np.where(variation == 0, candidate_delay, MINUTE), unit, variation, np.ones(len(unit)))
+    return together([Sightings(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
+
+
+def test_where_no_event_is_the_bad_value_the_rule_waits_for_the_window():
+    metric = "    bought: {event: done, kind: proportion, aggregate: happened, window: 6h, goal: increase}\n"
+    text = FLAG.replace("  rollbackWhen:", f"{metric}  rollbackWhen:") + "    r: {metric: bought, worseBy: 10%}"
+    [detector] = detectors_of(load_contract(text, "f"))
+    assert signals_of(detector, purchases(5 * HOUR), DAY) == []
+    [signal] = signals_of(detector, purchases(MINUTE, 0.2), DAY)
+    assert 6 * HOUR < signal.time < 8 * HOUR
+
+
+def test_a_signal_ends_at_a_rollback_and_harm_after_the_restart_raises_the_next():
+    seen = traffic(Release(harm=10, per_minute=200), 8 * HOUR, rng())
+    is_paused = (seen.time > 3 * HOUR) & (seen.time < 4 * HOUR) & (seen.variation == 0)
+    first, second = signals_of(detector_of("solved"), seen.at(~is_paused), 8 * HOUR)
+    assert first.time < 3 * HOUR < first.ended <= 3 * HOUR + 15 * MINUTE
+    assert (second.time > 4 * HOUR, second.ended) == (True, None)
+
+
+def test_a_signal_ends_when_the_candidate_has_recovered():
+    harmful = traffic(Release(harm=10), 6 * HOUR, rng())
+    healthy = traffic(Release(), 30 * HOUR, rng(2))
+    seen = together([harmful, replace(healthy, time=healthy.time + 6 * HOUR)])
+    [signal] = signals_of(detector_of("solved"), seen, 36 * HOUR)
+    assert signal.time < 6 * HOUR < signal.ended
+
+
+def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
+    rows = [
+        (5 * MINUTE, 1, 0, EXPOSED),
+        (5 * MINUTE - 2_000_000, 1, 0, 1),  # from a clock that is behind
+        *[(6 * MINUTE, 1, ANY_VARIATION, 2)] * 2,  # sent twice
+        (7 * MINUTE, 1, 0, EXPOSED),
+        (8 * MINUTE, 1, 1, 100),  # of another variation
+        (25 * HOUR, 1, 0, 100),  # after the window
+        (6 * MINUTE, 2, ANY_VARIATION, 100),  # never exposed
+        (9 * MINUTE, 3, 1, EXPOSED),
+    ]
+    entries = entries_of(Sightings(*map(np.array, zip(*rows, strict=True))), detector_of("cost").metric)
+    everyone = entries.between(0, DAY)
+    np.testing.assert_equal(entries.values(everyone, 15 * MINUTE), [np.nan, np.nan])
+    np.testing.assert_equal(entries.values(everyone, 2 * DAY), [3, np.nan])
+
+
+def test_only_units_that_were_assigned_at_random_are_compared():
+    [detector] = detectors_of(contract_with("quality: {metric: resolved, worseBy: 0.03}"))
+    segments = [None, ["paid_support_chat"], ["free"], ["paid_support_chat", "incident_accounts"], None]
+    times = [START, START + 1, START + 2, START + 3, START - 1]  # the canary begins at START
+    exposures = events(
+        kind="exposure", event="x", unit_id="u", variation="control", event_time=times, segments=segments
+    )
+    assert detector.sightings(pa.table(exposures)).time.tolist() == [START, START + 1]
+
+
+class Workers:
+    """A lake whose outcomes name no flag, and whose windows close after five minutes."""
+
+    def __init__(self, home):
+        self.text = lab.FLAG.replace("24h", "5m") + "  rollbackWhen:\n    quality: {metric: resolved, worseBy: 0.03}\n"
+        self.contract = lab.contract(self.text)
+        self.storage = LocalStorage(home)
+        open_lake(self.storage, lambda: "lake")
+        self.lab = lab.Lab(contracts=(self.contract,), lateness=0)
+        self.writer = self.lab.writer(self.storage)
+        self.restart()
+
+    def restart(self):
+        self.evaluator = ComparisonEvaluator(self.storage, SignalStore(self.storage))
+
+    def serve(self, hour, pairs, unsolved):
+        """Write pairs of units in the ten minutes from an hour on; so many more of the candidate's are unsolved."""
+        for number in range(pairs):
+            at = hour + number / pairs / 6
+            for variation in ("control", "candidate"):
+                unit = f"{variation} {at}"
+                is_solved = number % 2 == 0 and not (variation == "candidate" and number < 2 * unsolved)
+                self.lab.publish("exposures", lab.exposure(unit, at, variation))
+                self.lab.publish("outcomes", lab.unit_event(unit, at, resolved=is_solved))
+        self.lab.read_all(self.writer)
+        self.lab.checkpoint(self.writer, close=True)
+
+    def evaluate(self, hour):
+        return [*self.evaluator.evaluate([self.contract], lab.NOON + round((hour - 12) * HOUR))]
+
+
+def test_workers_backtest_and_query_see_outcomes_without_a_flag(tmp_path):
+    workers = Workers(tmp_path)
+    workers.serve(12, 100, 0)
+    assert workers.evaluate(12.4) == []
+    workers.serve(12.5, 200, 60)
+    [signal] = workers.evaluate(13)
+    assert signal.summary == (
+        "resolved was 20.0% for 200 units of candidate in 30 minutes, and 50.0% for control; it may be 3 points worse"
+    )
+    assert workers.evaluate(13.1) == []
+
+    detectors = detectors_of(workers.contract)
+    history = read_history(tmp_path, detectors, workers.contract.version, 0, lab.NOON + 2 * HOUR)
+    [rule] = backtest(detectors, replace(history, until=signal.time))["rules"]
+    assert [each["variation"] for each in rule["fired"]] == ["candidate"]
+    with closing(connect(tmp_path)) as connection:
+        rows = connection.sql(explanation(tmp_path, signal)["query"]).fetchall()
+    assert rows == [("candidate", 200, pytest.approx(0.2)), ("control", 200, 0.5)]
+
+
+def test_outcomes_count_once_when_they_come_late_and_their_files_are_merged(tmp_path):
+    workers = Workers(tmp_path)
+    workers.serve(12, 20, 0)
+    recent, [detector] = RecentEvents(workers.storage), detectors_of(workers.contract)
+    assert len(recent.read([workers.writer.base], [detector], lab.NOON)[detector]) == 80
+
+    workers.lab.publish("outcomes", lab.unit_event("late", 12, resolved=True))
+    workers.serve(13, 0, 0)
+    assert len(recent.read([workers.writer.base], [detector], lab.NOON)[detector]) == 81
+    merged = workers.lab.compactor(workers.storage).compact(workers.writer.base)
+    assert any("unit_events" in str(name) for name in merged.replaced)
+    assert len(recent.read([merged], [detector], lab.NOON)[detector]) == 81
+
+
+@pytest.mark.parametrize(("route", "signals"), [("b", 1), ("c", 0)], ids=["same route", "new route"])
+def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_path, route, signals):
+    workers = Workers(tmp_path)
+    workers.serve(12, 200, 42)
+    assert workers.evaluate(13) == workers.evaluate(38) == []
+
+    workers.restart()
+    workers.contract = lab.contract(workers.text.replace("modelRoute: b", f"modelRoute: {route}"))
+    assert workers.evaluate(83) == []
+    workers.serve(84, 200, 42)
+    assert len(workers.evaluate(85)) == signals
