@@ -13,7 +13,9 @@ from cli.console import JsonOption, say
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe
+from operations.respond.next_steps import NextSteps, StepChange
 from operations.respond.notifications import Notifier
+from operations.respond.readout_process import ReadoutProcess
 from operations.respond.responder import TITLES, Policy, Responder, Update
 from operations.respond.rollback import FlagService
 from operations.respond.services import ServiceName, flag_service
@@ -47,10 +49,12 @@ def respond(  # noqa: PLR0913 - the options of the command
         str, typer.Option(metavar="DURATION", help="Time without exposures that verifies a rollback.")
     ] = "1m",
     grace: Annotated[str, typer.Option(metavar="DURATION", help="Escalate if exposures continue for longer.")] = "2m",
+    readouts: Annotated[bool, typer.Option(help="Also notify when a readout's next step changes.")] = True,
     as_json: JsonOption = False,
 ) -> None:
     """Follow rollback signals until stopped: roll the flag back, verify that exposures stop, and notify people.
 
+    It also notifies when the next step of a release changes, but leaves that step to people.
     The flag service's API token is read from FLAGS_TOKEN.
     """
     settings = load()
@@ -61,9 +65,12 @@ def respond(  # noqa: PLR0913 - the options of the command
     policy = Policy(flags, apply, _duration("--verify-for", verify_for), _duration("--grace", grace), pages_url)
     notifier = Notifier(notify or ())
 
-    def show(update: Update) -> None:
-        say(_as_json(update) if as_json else _as_text(update))
-        sys.stdout.flush()
+    printing = threading.Lock()
+
+    def show(update: Update | StepChange) -> None:
+        with printing:
+            say(_as_json(update) if as_json else _as_text(update))
+            sys.stdout.flush()
 
     responder = Responder(settings, policy, KafkaReader(settings), notifier, show)
     stop = threading.Event()
@@ -71,11 +78,19 @@ def respond(  # noqa: PLR0913 - the options of the command
         signal.signal(number, lambda *_: stop.set())
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
-    responder.run(Clock().now, stop)
+
+    process = ReadoutProcess()
+    if readouts:
+        steps = NextSteps(settings, process.compute, notifier, pages_url, show)
+        threading.Thread(target=steps.run, args=(Clock().now, stop), daemon=True).start()
+    try:
+        responder.run(Clock().now, stop)
+    finally:
+        process.stop()
 
 
 def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:
-    """Return the configured service. The variables of examples/roll_back.py work too."""
+    """Return the configured service. The variables FEATBIT_… and ROLLBACK_WEBHOOK choose one too."""
     token = os.getenv("FLAGS_TOKEN", "")
     if name in {None, "featbit"} and os.getenv("FEATBIT_URL"):
         name = "featbit"
@@ -100,9 +115,13 @@ def _duration(option: str, text: str) -> int:
     return duration
 
 
-def _as_text(update: Update) -> str:
+def _as_text(update: Update | StepChange) -> str:
+    if isinstance(update, StepChange):
+        return safe(f"{update.flag_key} next step: {update.detail} {update.link}")
     return safe(f"{update.signal.flag_key} {update.signal.id} {TITLES[update.status].lower()}: {update.detail}")
 
 
-def _as_json(update: Update) -> str:
+def _as_json(update: Update | StepChange) -> str:
+    if isinstance(update, StepChange):
+        return json.dumps({"signal": None, "status": "next_step", **update._asdict()})
     return json.dumps(update._asdict() | {"signal": json.loads(update.signal.to_bytes())})

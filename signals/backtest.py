@@ -103,7 +103,7 @@ def _read(connection: duckdb.DuckDBPyConnection, relation: str, since: int, unti
     """Yield the events of a span of time, with the `WATCHED` columns that they have. All have arrived by now."""
     names = ", ".join(literal(name) for name in WATCHED if name != "record_time")
     found = connection.sql(
-        f"SELECT COLUMNS(name -> name IN ({names})), NULL::TIMESTAMPTZ AS record_time FROM {relation} "  # noqa: S608
+        f"SELECT COLUMNS(lambda name: name IN ({names})), NULL::TIMESTAMPTZ AS record_time FROM {relation} "  # noqa: S608
         "WHERE event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)",
         params=[since, until],
     )

@@ -316,7 +316,8 @@ class _Contest:
         scores = cohorts.z_since()
         has_day = at - entries.wait - starts >= DAY - COHORT
         is_recovered = (scores <= _RECOVERED) | (has_day & (scores <= 0))
-        onset = max(starts[np.nan_to_num(scores, nan=-np.inf).argmax()], time[0])
+        clearest = starts[np.nan_to_num(scores, nan=-np.inf).argmax()]
+        onset = time[np.searchsorted(time, clearest)] // STEP * STEP
 
         def figures(since: int) -> tuple[float, ...]:
             counts = (time >= since) & ~np.isnan(values)

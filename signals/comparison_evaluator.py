@@ -59,7 +59,7 @@ class ComparisonEvaluator:
         self._records: dict[Scope, _Record] = {}
         self._looked: dict[Comparison, int] = {}
         self.evaluated: dict[str, int] = {}
-        """By flag: the event time up to which no look is due, in µs."""
+        """By flag with such rules: the event time up to which no look is due, in µs."""
 
     def evaluate(self, contracts: Sequence[Contract], until: int) -> Iterator[Signal]:
         """Read new events and take the looks that are due; yield the signals that this raises or ends.
@@ -68,11 +68,11 @@ class ComparisonEvaluator:
         replaced meanwhile; call it again later.
         """
         detectors = [each for contract in contracts for each in detectors_of(contract) if isinstance(each, Comparison)]
-        if (
-            until - self._read_until > _LONGEST_GAP
-        ):  # windows may have closed unseen, and another worker may have judged
+        if until - self._read_until > _LONGEST_GAP:  # windows may have closed, or another worker may have judged
             self._recent.forget()
             self._records.clear()
+        flags = {detector.contract.flag_key for detector in detectors}
+        self.evaluated = {flag: self.evaluated.get(flag, until) for flag in flags}
         if detectors:
             self._manifests = newest_manifests(self._storage, self._manifests)
         events = self._recent.read(self._manifests, detectors, until)
@@ -90,7 +90,7 @@ class ComparisonEvaluator:
             except Exception:
                 log.exception("the rule %s of %s cannot be evaluated", detector.name, detector.contract.flag_key)
                 failed.add(detector.contract.flag_key)
-        self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed}
+        self.evaluated |= dict.fromkeys(flags - failed, until)
 
     def _look(self, detector: Comparison, seen: Sightings, look: int) -> Iterator[Signal]:
         flag_key = detector.contract.flag_key

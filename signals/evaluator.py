@@ -58,12 +58,13 @@ class Evaluator:
         clock: Callable[[], int],
         out_of_orderness: int,
         is_backfill: bool = False,
+        relay_backlog: Callable[[], int] = lambda: 0,
     ) -> None:
         """Judge nothing yet.
 
         `topics` returns the state of the three topics, and `clock` wall-clock µs; `out_of_orderness` is the setting. In
         a backfill, the end of the topics is not missing telemetry: windows after the newest event are left to the next
-        worker.
+        worker. `relay_backlog` returns how many records are overdue in the sources of the relay.
         """
         self._storage = storage
         self._signals = signals
@@ -71,6 +72,7 @@ class Evaluator:
         self._clock = clock
         self._out_of_orderness = out_of_orderness
         self._is_backfill = is_backfill
+        self._relay_backlog = relay_backlog
         self._progress = Progress(out_of_orderness)
         self._recent = RecentEvents(storage)
         self._manifests = list[Manifest]()
@@ -151,6 +153,8 @@ class Evaluator:
                 continue
             offsets = self._recent.offsets(self._manifests, signal, detector.reads)
             full = signal.model_copy(update={"evidence": signal.evidence.model_copy(update={"offsets": offsets})})
+            if isinstance(detector, MissingTelemetry):
+                full = detector.with_relay_backlog(full, self._relay_backlog())
             if self._signals.add(full):
                 yield full
 

@@ -121,6 +121,14 @@ class MissingTelemetry(Detector[TelemetryRule]):
         numbers = {"unread": sum(waiting.values()), "partitions": len(waiting)}
         return self.signal(None, now - self.rule.for_, now, numbers)
 
+    def with_relay_backlog(self, signal: Signal, unread: int) -> Signal:
+        """Return the signal with the records that the relay has not read yet, which may be the missing ones."""
+        if not unread:
+            return signal
+        evidence = signal.evidence.model_copy(update={"numbers": {**signal.evidence.numbers, "relay_unread": unread}})
+        summary = f"{signal.summary}; the relay is behind by {unread:,} records, see: evidence status"
+        return signal.model_copy(update={"evidence": evidence, "summary": summary})
+
     def summary(self, signal: Signal) -> str:
         numbers, span = signal.evidence.numbers, length_of(signal.time - signal.evidence.since)
         if "unread" in numbers:

@@ -60,8 +60,7 @@ experiment:
     latency_guardrail: {metric: latency, above: 4000, window: 15m, minimumUnits: 200}
     fallback_guardrail: {above: 0.05, window: 15m, minimumUnits: 200}
     segment_harm: {attribute: plan, segments: [enterprise], metric: resolved, worseBy: 0.05, minimumUnits: 200}
-    quality: {metric: resolved, worseBy: 0.03}   # than control
-    spend: {metric: cost, worseBy: 10%}
+    quality: {metric: resolved, worseBy: 0.03}
   rollbackAction:
     immediate: set support_answer_model_route default to fallback
     scoped: exclude affected segment from candidate eligibility

@@ -1,7 +1,7 @@
 """Calls the JSON API of a flag service. Errors never contain the URL or the token, since both can be secret."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from http.client import HTTPException
@@ -33,6 +33,8 @@ class Api:
 
     url: str = field(repr=False)
     headers: Mapping[str, str] = field(repr=False)
+    retried: frozenset[int] = frozenset()
+    """Statuses that this service gives for a passing problem, besides the usual ones."""
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
         return json.loads(self.send("GET", path))
@@ -47,15 +49,15 @@ class Api:
                 return bytes(response.read())
         except HTTPError as error:
             error.close()
-            raise _explain(error.code) from None
+            raise _explain(error.code, _RETRIED | self.retried) from None
         except (OSError, HTTPException) as error:
             cause = type(getattr(error, "reason", error)).__name__
             raise FlagServiceUnavailable(f"the flag service cannot be reached ({cause})") from None
 
 
-def _explain(status: int) -> Exception:
+def _explain(status: int, retried: Collection[int]) -> Exception:
     problem = f"the flag service answered HTTP {status}"
-    if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _RETRIED:
+    if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in retried:
         return FlagServiceUnavailable(problem)
     if status < HTTPStatus.BAD_REQUEST:
         return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")

@@ -9,7 +9,7 @@ from ruamel.yaml import YAML
 from ruamel.yaml.error import YAMLError
 
 from contracts.errors import SettingsError
-from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
+from operations.respond.rollback import CODE_DEFAULT, FlagServiceUnavailable, Rollback, RollbackRefused
 
 
 class FlagdFile:
@@ -37,14 +37,18 @@ class FlagdFile:
     def _change(self, path: Path, rollback: Rollback) -> None:
         text = path.read_text(encoding="utf-8-sig")
         document: Any = self._yaml.load(text) if self._is_yaml else json.loads(text)
-        flag = document["flags"].get(rollback.signal.flag_key)
-        if flag is None or rollback.target not in flag["variants"]:
-            raise RollbackRefused(f"{path.name} does not have this flag with the variant {rollback.target}")
+        flag = _find_flag(document["flags"], rollback.signal.flag_key, path.name)
+        variants = {_variant_name(key): value for key, value in flag["variants"].items()}
+        matching = [name for name, value in variants.items() if rollback.is_target(name, value)]
+        if not matching:
+            raise RollbackRefused(f"the flag has no variant {rollback.target} in {path.name}; add one")
+        if flag.get("state") == "DISABLED":
+            raise RollbackRefused(f"the flag is disabled in {path.name}, so users get {CODE_DEFAULT}; change that")
 
         modified_at = _modified_at(path)
         edited_at = self._edited_before.get(modified_at, modified_at)
-        rollback.authorize(edited_at, f"set the flag to {rollback.target} in {path.name}")
-        flag["defaultVariant"] = rollback.target
+        rollback.authorize(edited_at, f"change the flag in {path.name}", rollback.target)
+        flag["defaultVariant"] = rollback.target if rollback.target in matching else matching[0]
         flag.pop("targeting", None)
 
         draft = path.with_name(f".{path.name}.tmp")
@@ -57,6 +61,22 @@ class FlagdFile:
         shutil.copy(path, f"{path}.{modified_at}.bak")
         draft.replace(path)
         self._edited_before[_modified_at(path)] = edited_at
+
+
+def _find_flag(flags: Any, key: str, file: str) -> Any:  # noqa: ANN401 - JSON or YAML
+    """Return a flag of a map by key, or of a list in which each flag has its `key`."""
+    pairs = [(flag.get("key"), flag) for flag in flags] if isinstance(flags, list) else flags.items()
+    found = [flag for name, flag in pairs if name == key]
+    if not found:
+        raise RollbackRefused(f"{file} does not have this flag")
+    if len(found) > 1:
+        raise RollbackRefused(f"{file} has this flag in {len(found)} flag sets; change the right one by hand")
+    return found[0]
+
+
+def _variant_name(key: object) -> str:
+    """Return a name that YAML may have read as a boolean or a number."""
+    return key if isinstance(key, str) else json.dumps(key)
 
 
 def _modified_at(path: Path) -> int:

@@ -1,7 +1,8 @@
 """Decides what to do about each signal, and follows it through. Times are µs.
 
 Signals about the same variation form one incident, which normally ends in one notification: it was rolled back, or it
-needs a person. A flag service's "OK" proves nothing, so a rollback counts only once exposures have stopped.
+needs a person. A flag service's "OK" proves nothing, so a rollback counts only once the variation's exposures have
+stopped while others continue.
 """
 
 import logging
@@ -175,11 +176,14 @@ class Responder:
             self._show(Update(incident.signals[0], "changed", f"{incident.change}."))
 
     def _roll_back(self, incident: _Incident, now: int) -> str:
-        signal = max(incident.signals, key=lambda signal: (signal.id not in self._ended, signal.time))
+        signal = max(
+            incident.signals, key=lambda signal: (signal.id not in self._ended, signal.rollback_helps, signal.time)
+        )
         objections = {
             "the signal is only a warning": signal.severity != "severe",
             f"only the segment {signal.segment} is affected": signal.segment is not None,
             f"a rollback would serve {incident.target}, which is itself affected": signal.variation == incident.target,
+            f"a rollback would serve {incident.target}, which is no healthier": not signal.rollback_helps,
             "the signal ended before the flag could be changed": signal.id in self._ended,
             "the signal is more than an hour old": signal.time < now - HOUR,
         }
@@ -189,8 +193,9 @@ class Responder:
         if self._policy.service is None:
             raise RollbackRefused("no flag service is configured")
 
+        rollback = Rollback(signal, incident.target, self._policy.apply, self._book.flags.get(signal.flag_key))
         try:
-            return self._policy.service.roll_back(Rollback(signal, incident.target, self._policy.apply))
+            return self._policy.service.roll_back(rollback)
         except (AttributeError, LookupError, TypeError, ValueError) as error:
             problem = f"the flag service gave an unexpected answer ({type(error).__name__})"
             raise FlagServiceUnavailable(f"{problem}; check --url and --environment") from error
@@ -207,16 +212,21 @@ class Responder:
             self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
         self._exposures.update(now)
         for incident in changed:
-            self._verify(incident, self._exposures.times(incident.signals[0], incident.target), now)
+            self._verify(incident, *self._exposures.times(incident.signals[0], incident.target), now)
 
-    def _verify(self, incident: _Incident, exposures: list[int], now: int) -> None:
+    def _verify(self, incident: _Incident, exposures: list[int], others: list[int], now: int) -> None:
+        """Judge a change by the times of the harmful variation's last exposures, and of the flag's others."""
         last = max([incident.changed_at, *exposures])
         if incident.closed_at:
             if last > incident.closed_at:  # restarted: the next signal is about new harm
                 self._incidents.remove(incident)
         elif now - last >= max(self._policy.quiet, _telling_pause(exposures)):
-            incident.closed_at = now
-            self._report(incident, "rolled_back", f"{incident.change}. No exposures for {elapsed(now - last)}.")
+            if max(others, default=0) > last + self._policy.quiet // 2:
+                incident.closed_at = now
+                self._report(incident, "rolled_back", f"{incident.change}. No exposures for {elapsed(now - last)}.")
+            else:
+                why = "All exposures of the flag have stopped, so what users get is unverified. Check the service."
+                self._report(incident, "unverified", f"{incident.change}. {why}")
         elif last - incident.changed_at > self._policy.grace:
             problem = f"{incident.change}, but exposures still arrive {elapsed(last - incident.changed_at)} later"
             self._report(incident, "still_exposed", f"{problem}. Check targeting rules, overrides and cached flags.")
@@ -280,7 +290,7 @@ def _telling_pause(exposures: list[int]) -> int:
 
 
 def _notification(signals: list[Signal], status: Status, detail: str, pages_url: str) -> Notification:
-    first = signals[0]
+    first = max(signals, key=lambda signal: signal.rollback_helps)
     lines = [f"Rule {signal.rule}: {signal.summary}." for signal in signals]
     lines.append(detail)
 

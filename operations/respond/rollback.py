@@ -1,10 +1,15 @@
 """What a flag service is asked to do, and how that can fail."""
 
+import json
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from contracts.errors import EvidenceError
+from contracts.flags import Contract, serving
 from signals.signal import Signal
+
+CODE_DEFAULT: Final = "the default in your code"
+"""What SDKs return for a flag that is disabled."""
 
 
 class RollbackRefused(EvidenceError):
@@ -23,13 +28,40 @@ class Rollback:
     target: str
     """The variation to serve instead."""
     apply: bool
+    contract: Contract | None = None
 
-    def authorize(self, changed_at: int, change: str) -> None:
-        """Raise RollbackRefused unless the flag may be changed. `changed_at` is its last change, in µs."""
+    def variations(self, name: str | None, value: object) -> set[str]:
+        """Return what a flag service's variation with this name and value stands for in the flag file."""
+        text = value if isinstance(value, str) else json.dumps(value)
+        known = {self.target, self.signal.variation, *(self.contract.variations if self.contract else ())}
+        if name is not None and name in known:
+            return {name}
+        by_value = serving(self.contract, text) if self.contract else []
+        return {*by_value} or ({text} if text in known else set())
+
+    def is_target(self, name: str | None, value: object) -> bool:
+        """Return whether a flag service's variation is the target, and cannot be the harmful one."""
+        return self.target in self.variations(name, value) and not self.is_harmful(name, value)
+
+    def is_harmful(self, name: str | None, value: object) -> bool:
+        return self.signal.variation in self.variations(name, value)
+
+    def check_disabling(self) -> None:
+        """Raise RollbackRefused if services read a disabled flag as the harmful variation."""
+        if self.is_harmful(None, value=False):
+            raise RollbackRefused(
+                f"a disabled flag is false, which is {self.signal.variation}; change the flag by hand"
+            )
+
+    def authorize(self, changed_at: int, change: str, served: str) -> None:
+        """Raise RollbackRefused unless the flag may be changed, so that users get what is `served`.
+
+        `changed_at` is its last change, in µs.
+        """
         if changed_at > self.signal.time:
             raise RollbackRefused("the flag was changed after the signal, so someone may have restarted it")
         if not self.apply:
-            raise RollbackRefused(f"this is a dry run; --apply would {change}")
+            raise RollbackRefused(f"this is a dry run; --apply would {change}, and users would get {served}")
 
 
 class FlagService(Protocol):

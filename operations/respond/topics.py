@@ -80,14 +80,17 @@ class RecentExposures:
             times[:] = sorted(times)[-_KEPT:]
         self._is_following = True
 
-    def times(self, signal: Signal, target: str) -> list[int]:
-        """Return the last exposures of a signal's variation, in order; without one, of all but the target."""
-        times = []
+    def times(self, signal: Signal, target: str) -> tuple[list[int], list[int]]:
+        """Return the last exposures of a signal's variation, in order, and those of its flag's other variations.
+
+        A signal without a variation is about all but the target.
+        """
+        own, others = list[int](), list[int]()
         for (flag, variation), seen in self._times.items():
-            is_of_flag = flag is not None and flag in {signal.flag_key, signal.experiment_key}
-            if is_of_flag and variation != target and signal.variation in {None, variation}:
-                times += seen
-        return sorted(times)
+            if flag is not None and flag in {signal.flag_key, signal.experiment_key}:
+                is_own = variation != target and signal.variation in {None, variation}
+                (own if is_own else others).extend(seen)
+        return sorted(own), others
 
     def _decode(self, records: Sequence[Record], now: int) -> Iterator[tuple[str | None, str | None, int]]:
         decoded = self._decoder.decode("exposure", self._topic, records, now)

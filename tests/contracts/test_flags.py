@@ -81,7 +81,6 @@ def test_the_example_names_owner_decision_date_and_rollback_rules() -> None:
         "fallback_guardrail": "FallbackRule",
         "segment_harm": "SegmentRule",
         "quality": "ComparisonRule",
-        "spend": "ComparisonRule",
     }
     rule = experiment.rollback_when["segment_harm"]
     assert isinstance(rule, SegmentRule)

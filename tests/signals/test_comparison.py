@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -127,9 +128,10 @@ def test_only_units_that_were_assigned_at_random_are_compared():
 
 
 class Workers:
-    """A lake whose outcomes name no flag, and whose windows close after five minutes."""
+    """A lake whose windows close after five minutes."""
 
-    def __init__(self, home):
+    def __init__(self, home, *, names_flag=False):
+        self.names_flag = names_flag
         self.text = lab.FLAG.replace("24h", "5m") + "  rollbackWhen:\n    quality: {metric: resolved, worseBy: 0.03}\n"
         self.contract = lab.contract(self.text)
         self.storage = LocalStorage(home)
@@ -149,7 +151,8 @@ class Workers:
                 unit = f"{variation} {at}"
                 is_solved = number % 2 == 0 and not (variation == "candidate" and number < 2 * unsolved)
                 self.lab.publish("exposures", lab.exposure(unit, at, variation))
-                self.lab.publish("outcomes", lab.unit_event(unit, at, resolved=is_solved))
+                outcome = partial(lab.outcome, variation=variation) if self.names_flag else lab.unit_event
+                self.lab.publish("outcomes", outcome(unit, at, resolved=is_solved))
         self.lab.read_all(self.writer)
         self.lab.checkpoint(self.writer, close=True)
 
@@ -193,7 +196,7 @@ def test_outcomes_count_once_when_they_come_late_and_their_files_are_merged(tmp_
 
 @pytest.mark.parametrize(("route", "signals"), [("b", 1), ("c", 0)], ids=["same route", "new route"])
 def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_path, route, signals):
-    workers = Workers(tmp_path)
+    workers = Workers(tmp_path, names_flag=True)
     workers.serve(12, 200, 42)
     assert workers.evaluate(13) == workers.evaluate(38) == []
 

@@ -77,7 +77,9 @@ def featbit(changed):
 def launchdarkly(changed):
     path = "/api/v2/flags/my-project/a%2Fb"
     flag = {"environments": {"production": {"lastModified": int(datetime.fromisoformat(changed).timestamp() * 1000)}}}
-    patch = {"environmentKey": "production", "instructions": [{"kind": "turnFlagOff"}]}
+    flag["variations"] = [{"_id": name.upper(), "name": name} for name in ("control", "fallback", "candidate")]
+    instructions = [{"kind": "updateOffVariation", "variationId": "FALLBACK"}, {"kind": "turnFlagOff"}]
+    patch = {"environmentKey": "production", "instructions": instructions}
     return Double(
         "token", {path: flag}, ("PATCH", path, patch), "application/json; domain-model=launchdarkly.semanticpatch"
     )
@@ -106,7 +108,7 @@ def flagsmith(changed):
     answers = {
         "/api/v1/projects/17/features/?search=a%2Fb": {"results": features},
         "/api/v1/environments/production/featurestates/?feature=4": {"results": states},
-        path: {"segment_overrides": []},
+        path: {"environment_default": {"enabled": True, "value": None, "variants": []}, "segment_overrides": []},
     }
     return Double("Api-Key token", answers, ("PATCH", path, {"environment_default": {"enabled": False}}))
 
@@ -114,7 +116,7 @@ def flagsmith(changed):
 def flagsmith_with_override(changed):
     double = flagsmith("2026-01-01T00:00:00Z")
     _, path, patch = double.expected
-    double.answers[path] = {"segment_overrides": [{"segment": {"id": 101}, "enabled": True}]}
+    double.answers[path]["segment_overrides"] = [{"segment": {"id": 101}, "enabled": True}]
     double.answers["/api/v1/features/featurestates/?environment=9&feature=4"] = {"results": [{"updated_at": changed}]}
     patch["segment_overrides"] = [{"segment": {"id": 101}, "enabled": False}]
     return double

@@ -50,7 +50,8 @@ class Scene:
         self.statuses.clear()
         for _ in range(round(minutes * 12)):
             self.now += MINUTE // 12
-            self.publish("exposures", exposure("conv_1", 0, serving, **fields))
+            if serving:
+                self.publish("exposures", exposure("conv_1", 0, serving, **fields))
             self.responder.step(lambda: self.now)
         return self.statuses
 
@@ -90,6 +91,21 @@ def test_exposures_that_continue_are_escalated_once(scene, fields):
     scene.signal()
     assert scene.after(5, "candidate", **fields) == ["changed", "still_exposed"]
     assert scene.after(2) == ["rolled_back"]
+
+
+def test_a_rollback_is_unverified_until_the_traffic_goes_somewhere(scene):
+    scene.after(0.5, "candidate")
+    scene.signal()
+    assert scene.after(0.1) == ["changed"]
+    assert scene.after(10, serving=None) == ["unverified"]
+    assert scene.after(0.1) == ["rolled_back"]
+
+
+def test_harm_that_the_target_shares_changes_nothing_until_it_is_the_variations_own(scene):
+    scene.signal(evidence=SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 0}}))
+    assert (scene.after(2, "candidate"), scene.hook.changes) == (["needs_action"], [])
+    scene.signal(id="own", evidence=SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 1}}))
+    assert scene.after(2) == ["changed", "rolled_back"]
 
 
 def test_a_usual_pause_of_rare_exposures_proves_nothing(scene):

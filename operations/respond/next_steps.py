@@ -1,0 +1,209 @@
+"""Follows the readouts of flags with new data, and tells people when the next step changes. Times are µs.
+
+It runs beside the responder, in a thread of its own, and never changes a flag.
+"""
+
+import hashlib
+import logging
+import threading
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+import msgspec
+
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.errors import EvidenceError, StorageUnavailable
+from contracts.flags import Contract
+from operations.respond.notifications import Notification, Notifier
+from pipeline.flags_in_use import known_flags
+from pipeline.settings import Settings
+from signals.store import SignalStore
+from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import Manifest
+from sinks.query.snapshot import active_flags
+from sinks.storage import open_storage
+
+log = logging.getLogger(__name__)
+
+_SHARE: Final = 0.1
+"""Of a core, that readouts may take."""
+
+_STEADY: Final = 6 * HOUR
+"""How long a step that people were told of before must hold until they are told again."""
+
+_URGENT: Final = frozenset({"roll_back", "pause", "exclude_segment", "remove_route"})
+_HEADLINES: Final = {"make_default": "Make it the default", "start_test": "Start the A/B test"}
+_VERDICTS: Final = {
+    "better": "is better",
+    "as_good": "is as good",
+    "worse": "is worse",
+    "unfit": "is not comparable",
+}
+_DIRECTORY: Final = "responses/next-steps"
+
+
+class Computed(NamedTuple):
+    """A readout, and what it took."""
+
+    readout: Mapping[str, Any] | None
+    """As JSON; None if it failed."""
+    cpu: int
+
+
+class StepChange(NamedTuple):
+    """What people are told."""
+
+    flag_key: str
+    next_step: str
+    detail: str
+    link: str
+
+
+class _Told(msgspec.Struct):
+    """What people were told of one stage of a release."""
+
+    stage: str
+    steps: list[str]
+    """Each once, the latest last."""
+    differs_since: int | None = None
+    """Since when the readout has had another step than the latest."""
+
+
+class NextSteps:
+    """Notifies once of each next step of a release."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        compute: Callable[[str], Computed],
+        notifier: Notifier,
+        pages_url: str,
+        show: Callable[[StepChange], None],
+    ) -> None:
+        """`compute` returns the readout of a flag."""
+        self._settings = settings
+        self._compute = compute
+        self._notifier = notifier
+        self._pages_url = pages_url.rstrip("/")
+        self._show = show
+        self._storage = open_storage(settings.lake)
+        self._signals = SignalStore(self._storage)
+        self._manifests = list[Manifest]()
+        self._inputs: dict[str, Hashable] = {}
+        """By flag: what its last readout was computed from."""
+        self._told: dict[str, _Told] = {}
+
+    def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
+        """Follow the readouts until stopped."""
+        pause = 0
+        while not stop.wait(pause / 1e6):
+            try:
+                pause = self.step(clock)
+            except (EvidenceError, OSError) as error:
+                log.warning("readouts are checked again in a minute: %s", error)
+                pause = MINUTE
+            except Exception:
+                log.exception("readouts are checked again in a minute")
+                pause = MINUTE
+
+    def step(self, clock: Callable[[], int]) -> int:
+        """Check the flags with new data; return the pause until the next round."""
+        began, cpu = clock(), 0
+        for flag_key, inputs in self._due(began).items():
+            computed = self._compute(flag_key)
+            cpu += computed.cpu
+            if computed.readout is not None:
+                self._consider(flag_key, computed.readout, clock())
+                self._inputs[flag_key] = inputs
+        return max(began + max(MINUTE, round(cpu / _SHARE)) - clock(), 0)
+
+    def _due(self, now: int) -> dict[str, Hashable]:
+        """Return the flags with recent events whose readout may have changed, and what it depends on."""
+        self._manifests = newest_manifests(self._storage, self._manifests)
+        if not self._manifests:
+            return {}
+        flags = known_flags(self._settings.flags, self._storage).contracts.flags
+        signals = self._signals.all()
+
+        due: dict[str, Hashable] = {}
+        for flag_key, contract in flags.items():
+            own = tuple((signal.id, signal.ended) for signal in signals if signal.flag_key == flag_key)
+            inputs = contract.version, own, _records(contract, self._manifests), now // HOUR  # steps wait for days too
+            if inputs != self._inputs.get(flag_key):
+                due[flag_key] = inputs
+
+        # A verdict can still change when the last metric windows end.
+        longest = max((flags[flag_key].window_us for flag_key in due), default=0)
+        active = active_flags(self._storage, [*due], now - longest - DAY) if due else []
+        return {flag_key: due[flag_key] for flag_key in active}
+
+    def _consider(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
+        step = readout["next_step"]
+        if step is None:
+            return
+        stage = f"{readout['experiment_key']} {readout['epoch']} {readout['state']}"
+        told = self._told.get(flag_key) or self._load(flag_key)
+        if told is None or told.stage != stage:
+            told = _Told(stage, ["continue"])  # how each stage begins
+
+        before = self._told[flag_key] = told
+        if step == told.steps[-1]:
+            told = _Told(stage, told.steps)
+        elif step in told.steps and now - (told.differs_since or now) < _STEADY:
+            told = _Told(stage, told.steps, told.differs_since or now)
+        else:
+            self._told[flag_key] = _Told(stage, [*(other for other in told.steps if other != step), step])
+            self._tell(flag_key, readout)
+            return
+        if told != before:
+            self._told[flag_key] = told
+            self._save(flag_key)
+
+    def _tell(self, flag_key: str, readout: Mapping[str, Any]) -> None:
+        step = readout["next_step"]
+        variations = [name for name, own in readout["next_steps"].items() if own == step]
+        rows = [row for row in readout.get("reasons", ()) if row["variation"] in variations]
+        reasons = [*dict.fromkeys(row["text"] or _verdict(row, readout) for row in rows)]
+        headline = _HEADLINES.get(step, step.replace("_", " ").capitalize())
+        subject = " of ".join(filter(None, (" and ".join(variations), flag_key)))
+        link = f"{self._pages_url}/{quote(flag_key, safe='')}"
+        self._show(StepChange(flag_key, step, " ".join([f"{headline}: {subject}.", *reasons]), link))
+
+        owner = readout["decision"]["owner"]
+        lines = [*reasons, f"The flag is unchanged; {owner or 'a person'} decides."]
+        notification = Notification(f"{headline}: {subject}", lines, link, needs_action=step in _URGENT)
+        self._notifier.send(notification, lambda: self._save(flag_key))
+
+    def _load(self, flag_key: str) -> _Told | None:
+        try:
+            return msgspec.json.decode(self._storage.read(_name(flag_key)), type=_Told)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None
+
+    def _save(self, flag_key: str) -> None:
+        try:
+            self._storage.replace(_name(flag_key), msgspec.json.encode(self._told[flag_key]))
+        except StorageUnavailable as error:
+            log.warning("a restart may repeat a notification: %s", error)
+
+
+def _verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
+    """Return the sentence for a reason that is the verdict of a metric."""
+    variation, metric = reason["variation"], reason["metric"]
+    sentence = f"{variation} {_VERDICTS.get(reason['rule'], 'has no verdict yet')} on {metric}"
+    for row in readout["metrics"]:
+        if (row["variation"], row["name"]) == (variation, metric) and None not in {row["value"], row["control_value"]}:
+            return f"{sentence}: {row['value']:.4g}, and {row['control_value']:.4g} for {readout['control']}."
+    return f"{sentence}."
+
+
+def _records(contract: Contract, manifests: Sequence[Manifest]) -> Hashable:
+    """Return a value that changes when a flag gets records, or when some that name no flag arrive."""
+    uses = [use for manifest in manifests for use in manifest.contracts.values() if use.flag_key == contract.flag_key]
+    without_flag = sum(manifest.totals.get("by_unit", 0) for manifest in manifests)
+    return tuple(last for use in uses for _, last in use.offsets.values()), without_flag
+
+
+def _name(flag_key: str) -> str:
+    return f"{_DIRECTORY}/{hashlib.sha256(flag_key.encode()).hexdigest()[:16]}.json"

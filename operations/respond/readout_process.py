@@ -1,0 +1,57 @@
+"""Computes readouts in child processes, so that their CPU time, memory and crashes do not reach the responder."""
+
+import json
+import logging
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Final
+
+from operations.respond.next_steps import Computed
+
+log = logging.getLogger(__name__)
+
+_NICENESS: Final = 10
+
+
+class ReadoutProcess:
+    """Runs `evidence readout --json`, with this process's settings."""
+
+    def __init__(self) -> None:
+        self._running: subprocess.Popen[bytes] | None = None
+        self._is_stopped = False
+        self._problems: dict[str, str] = {}
+
+    def compute(self, flag_key: str) -> Computed:
+        """Return the readout of a flag. A failure is logged once."""
+        if self._is_stopped:
+            return Computed(None, 0)
+        command = [sys.executable, "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]
+        before = _cpu_of_children()
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:  # noqa: S603
+            self._running = process
+            with suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, process.pid, _NICENESS)
+            output, errors = process.communicate()
+        cpu = _cpu_of_children() - before
+
+        if process.returncode == 0:
+            self._problems.pop(flag_key, None)
+            return Computed(json.loads(output), cpu)
+        problem = errors.decode(errors="replace").strip().rpartition("\n")[2] or f"exit status {process.returncode}"
+        if problem != self._problems.get(flag_key) and not self._is_stopped:
+            log.warning("the next step of %s is not known: %s", flag_key, problem)
+        self._problems[flag_key] = problem
+        return Computed(None, cpu)
+
+    def stop(self) -> None:
+        """End the readout that is running, and start no other."""
+        self._is_stopped = True
+        if self._running is not None:
+            self._running.kill()
+
+
+def _cpu_of_children() -> int:
+    times = os.times()
+    return round((times.children_user + times.children_system) * 1_000_000)

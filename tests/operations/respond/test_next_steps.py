@@ -1,0 +1,115 @@
+"""People are told once of each next step of a release."""
+
+import pytest
+
+from contracts.durations import HOUR, MINUTE
+from operations.respond.next_steps import Computed, NextSteps
+from operations.respond.notifications import Notifier
+from operations.respond.readout_process import ReadoutProcess
+from pipeline.settings import Settings
+from sinks.committing.lineage import open_lake
+from sinks.storage import LocalStorage
+from tests.operations.respond.doubles import webhook
+from tests.pipeline.lab import FLAG, NOON, Lab, exposure, outcome
+from tests.waiting import until
+
+pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
+
+
+class Release:
+    """A lake with a flag, and what follows its readout."""
+
+    def __init__(self, folder):
+        (folder / "route.yaml").write_text(FLAG)
+        self.settings = Settings(lake=str(folder / "lake"), flags=folder)
+        storage = LocalStorage(folder / "lake")
+        open_lake(storage, lambda: "lake")
+        self.lab = Lab()
+        self.writer = self.lab.writer(storage)
+        self.now = NOON
+        self.readout = {"experiment_key": "test", "epoch": 1, "state": "ab", "decision": {"owner": None}}
+        self.cpu = 0
+        self.computed = 0
+        self.told = []
+        self.start()
+
+    def start(self, *channels, compute=None):
+        notifier = Notifier(channels)
+        self.steps = NextSteps(self.settings, compute or self.compute, notifier, "https://pages/", self.told.append)
+
+    def compute(self, _flag_key):
+        self.computed += 1
+        return Computed(self.readout, self.cpu)
+
+    def checkpoint(self):
+        self.lab.read_all(self.writer)
+        self.lab.checkpoint(self.writer, close=False)
+
+    def goes(self, *steps):
+        """Let the readout have these steps, a minute each and with new data; return those that people were told."""
+        self.told.clear()
+        for step in steps:
+            self.lab.publish("exposures", exposure(f"unit {self.now}", 12))
+            self.checkpoint()
+            self.readout |= {"next_step": step, "next_steps": {"candidate": step}}
+            self.now += MINUTE
+            self.pause = self.steps.step(lambda: self.now)
+        return [change.next_step for change in self.told]
+
+
+@pytest.fixture
+def release(tmp_path):
+    return Release(tmp_path)
+
+
+def test_each_step_is_told_once_although_it_wavers_and_the_responder_restarts(release):
+    assert release.goes(None, "continue", "expand", "expand", "continue", "expand") == ["expand"]
+    release.start()
+    assert release.goes("expand", "continue", "expand", "pause") == ["pause"]
+    release.readout["state"] = "decision"
+    assert release.goes("continue", "pause") == ["pause"]
+
+
+def test_an_earlier_step_is_told_again_once_it_has_held_for_hours(release):
+    assert release.goes("pause", "continue") == ["pause"]
+    release.start()
+    release.now += 6 * HOUR
+    assert release.goes("continue", "continue") == ["continue"]
+
+
+def test_readouts_need_new_data_and_take_a_tenth_of_a_core(release):
+    release.goes("continue")
+    assert release.steps.step(lambda: release.now) == release.pause == MINUTE
+    assert release.computed == 1
+    release.cpu = MINUTE // 2
+    release.goes("continue")
+    assert (release.computed, release.pause) == (2, 5 * MINUTE)
+    release.now += 30 * 24 * HOUR
+    release.steps.step(lambda: release.now)
+    assert release.computed == 2
+
+
+def test_a_real_readout_is_told_with_its_reason_and_link(release, monkeypatch):
+    monkeypatch.setenv("EVIDENCE_LAKE", release.settings.lake)
+    monkeypatch.setenv("EVIDENCE_FLAGS", str(release.settings.flags))
+    (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")
+    for number in range(450):
+        for variation, share in (("control", 7), ("candidate", 2)):
+            unit, hour = f"{variation} {number}", 12 + number / 450
+            release.lab.publish("exposures", exposure(unit, hour, variation))
+            release.lab.publish("outcomes", outcome(unit, hour, variation, resolved=number % 10 < share))
+    release.lab.read_all(release.writer)
+    release.lab.checkpoint(release.writer, close=True, everything=True)
+
+    chat = webhook()
+    with chat.serving() as url:
+        release.start(url.replace("http", "json"), compute=ReadoutProcess().compute)
+        release.steps.step(lambda: NOON + 2 * HOUR)
+        until(lambda: chat.changes, what="the notification")
+    [(_, _, sent)] = chat.changes
+    assert sent["title"] == "Roll back: candidate of route"
+    assert sent["message"].splitlines() == [
+        "candidate is worse on resolved: 0.2, and 0.7 for control.",
+        "The flag is unchanged; ai_platform decides.",
+        "https://pages/route",
+    ]
