@@ -31,8 +31,8 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 100m, memory: 512Mi}
-            limits: {memory: 512Mi}
+            requests: {cpu: 200m, memory: 512Mi, ephemeral-storage: 8Gi}
+            limits: {memory: 3Gi}  # for readouts; 512Mi with --no-readouts
           volumeMounts:
             - {name: flags, mountPath: /flags}
             - {name: scratch, mountPath: /tmp}
@@ -40,4 +40,4 @@ spec:
         - name: flags
           configMap: {name: evidence-flags}
         - name: scratch
-          emptyDir: {sizeLimit: 64Mi}
+          emptyDir: {sizeLimit: 8Gi}
