@@ -116,6 +116,20 @@ def refuse(record: Record, reason: Reason, stage: Stage, problems: Sequence[Prob
     return Refusal(reason, stage, line, msgspec.json.encode(problems).decode(), record)
 
 
+def read_problems(details: str) -> list[Problem]:
+    """Return the problems in the details of a refusal; none if they are not as the worker writes them."""
+    try:
+        return msgspec.json.decode(details, type=list[Problem])
+    except (msgspec.DecodeError, RecursionError):
+        return []
+
+
+def wrong_field(details: str) -> str | None:
+    """Return the field of a refusal's first problem; of a map or a list, without the key, which may be any text."""
+    problems = read_problems(details)
+    return str(problems[0]["loc"][0]) if problems and problems[0]["loc"] else None
+
+
 def without_ours(headers: Iterable[Header]) -> list[Header]:
     """Return the headers that the record had before it became a dead letter, in order."""
     return [header for header in headers if not header[0].startswith(_OURS)]

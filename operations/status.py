@@ -1,5 +1,6 @@
 """Reads the state of the lake and of the topics, and judges whether the pipeline works. Times are in µs."""
 
+import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -28,6 +29,9 @@ from sinks.views import query_tables
 
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
+
+_CHECKPOINT_BYTES: Final = 100_000_000
+"""A disk with less free space counts as full, unless that is over 1% of it. A failed checkpoint deletes its files."""
 
 _REFUSED: Final = """
     SELECT flag_key, reason, count(*) AS records
@@ -168,6 +172,7 @@ def look(settings: Settings, now: int) -> Status:
         problems=[
             *unreachable,
             *damage,
+            *disk_blockers(settings.lake),
             *blockers(worker_problems, names, topics, partitions, flags.wrong, now),
             *relay_blockers(relayed, now),
         ],
@@ -251,6 +256,17 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; without one, its flag is unknown."
         yield Blocker(text, f"correct the file, then: evidence contracts check {error.file}")
+
+
+def disk_blockers(lake: str) -> Iterator[Blocker]:
+    """Yield the disk of a lake that is a directory, if a checkpoint would not fit on it."""
+    try:
+        usage = shutil.disk_usage(lake)
+    except OSError:  # a bucket
+        return
+    if usage.free < min(_CHECKPOINT_BYTES, usage.total // 100):
+        text = f"The lake's disk is full: {usage.free / 1e6:,.0f} of {usage.total / 1e6:,.0f} MB are free."
+        yield Blocker(f"{text} Records wait in Kafka.", "free space on that disk, or enlarge it; workers then continue")
 
 
 def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Blocker]:

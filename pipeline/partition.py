@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, Refusal
+from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, Refusal, wrong_field
 from contracts.placement import partition_of_hashes, partitioner_of, unit_hashes
 from contracts.records import Record
 from contracts.times import LATEST, format_time, record_time
@@ -308,7 +308,8 @@ class Partition:
         if cutoff != NOT_FORGOTTEN and names.event_time is None:  # it may be an old record, published again
             names = names._replace(unit=None)
 
-        self.unsaved.refused.append(RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names))
+        refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names)
+        self.unsaved.refused.append(refused._replace(field=wrong_field(refusal.details)))
         self._send(self._options.dead_letters.refused(refusal, names, self._logs[topic], now))
 
     def _note_suppressed(self, rule: str, topic: str, offsets: Sequence[int]) -> None:

@@ -111,6 +111,12 @@ def others(rule: Json, signal: Json) -> str:
     return ", ".join(f"{variation} {amount(value, rule['measure'])}" for variation, value in had.items())
 
 
+def incidents(found: Json) -> str:
+    """Say how many reports a severe issue has."""
+    reports, units = found["reports"], found["units"]
+    return f"{reports:,} incident{'s' * (reports != 1)} in {units:,} unit{'s' * (units != 1)}"
+
+
 def quiet(rule: Json) -> str:
     """Return the strictest bound that would have been quiet, as the flag file has it."""
     if rule["quiet"] is None:

@@ -9,12 +9,14 @@ from contracts.times import format_time
 from signals.backtest import backtest, latest_contract, read_history
 from signals.detector import Detector
 from signals.detectors import detectors_of
+from signals.severe_issue import SevereIssue
 from signals.signal import Signal
 from sinks.query.sql_text import literal
 from sinks.views import reading
 
 _BEFORE: Final = 6  # windows before the signal that are shown
 _AFTER: Final = 2
+_MOST_TRACES: Final = 5
 
 _TRACES: Final = """\
 {units}, affected AS (
@@ -35,16 +37,16 @@ SELECT unit_id, trace_id
 FROM exposed JOIN affected USING (unit_id)
 WHERE harm IS NOT NULL
 ORDER BY harm DESC, event_time DESC
-LIMIT 5"""
+LIMIT {most}"""
 
 
 def explanation(lake: str | Path, signal: Signal) -> dict[str, Any]:
     """Return the signal, its rule with curves, a query, and traces of the units that are affected most.
 
-    Rule and query are None if the rule no longer exists.
+    Rule and query are None if the rule no longer exists. A severe issue has `incidents` too.
     """
     contract = latest_contract(lake, signal.flag_key)
-    found: dict[str, Any] = {"rule": None, "query": None, "traces": []}
+    found: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
     for detector in detectors_of(contract):
         if detector.name == signal.rule:
             found = _of_rule(lake, signal, detector)
@@ -64,11 +66,28 @@ def _of_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[
         query = traces_query(signal, *affected)
         with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
             traces = rows
+
+    incidents = _incidents(lake, signal, detector) if isinstance(detector, SevereIssue) else None
+    if incidents:
+        traced = {report["unit_id"]: report["trace_id"] for report in incidents["first"] if report["trace_id"]}
+        traces = [*traced.items()][:_MOST_TRACES]
     return {
+        "incidents": incidents,
         "rule": backtest([detector], history)["rules"][0] if history.events else None,
         "query": detector.query(signal),
         "traces": [{"unit_id": unit, "trace_id": trace} for unit, trace in traces],
     }
+
+
+def _incidents(lake: str | Path, signal: Signal, detector: SevereIssue) -> dict[str, Any] | None:
+    """Return how many reports and units a severe issue has, and the first reports; None before their checkpoint."""
+    query = detector.incidents_query(signal)
+    with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
+        first = [
+            {"time": format_time(time), "unit_id": unit, "guardrail": guardrail, "trace_id": trace}
+            for _, _, time, unit, guardrail, trace in rows
+        ]
+        return {"reports": rows[0][0], "units": rows[0][1], "first": first} if rows else None
 
 
 def traces_query(signal: Signal, units: str, harm: str) -> str:
@@ -76,6 +95,7 @@ def traces_query(signal: Signal, units: str, harm: str) -> str:
     return _TRACES.format(
         units=units,
         harm=harm,
+        most=_MOST_TRACES,
         flag=literal(signal.flag_key),
         variation=literal(signal.variation or ""),
         until=format_time(signal.evidence.until),

@@ -10,10 +10,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import MINUTE
 from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
 from contracts.lookalikes import most_alike
-from signals.detector import Detector, Scale, Stretch, Watch, events_of, published_at
+from contracts.times import format_time
+from signals.detector import Detector, Scale, Stretch, Watch, published_at
 from signals.rollbacks import REACH, restarts
 from signals.signal import OffsetRange, Signal
 from signals.store import QUIET
@@ -32,15 +34,27 @@ _YES: Final = 0.5
 _MILLISECOND: Final = 1_000
 """Signals are kept with milliseconds."""
 
+_OUT_OF_ORDER: Final = 10 * MINUTE
+"""By how much a report may be older than the one that raised its signal."""
+
 _REPORTS: Final = """\
-SELECT event_time, variation, unit_id, guardrail, severity, values::VARCHAR AS report
-FROM all_events
-WHERE {events}
-UNION ALL  -- reported after the metric window of the unit
-SELECT event_time, variation, unit_id, NULL, NULL, value
-FROM unjoined
-WHERE {places}
+SELECT DISTINCT ON (event_time, unit_id, guardrail)
+  event_time, variation, unit_id, guardrail, severity, values::VARCHAR AS report
+FROM (FROM all_events UNION ALL BY NAME FROM unjoined)  -- also those after the metric window of their unit
+WHERE flag_key = {flag} AND variation = {variation} AND guardrail IN ({guardrails}){confirmed}
+  AND severity <> 'info' AND abs(map_values(values)[1]) >= 0.5  -- less than a half says no
+  AND event_time >= '{since}'{until}
 ORDER BY event_time"""
+
+_INCIDENTS: Final = """\
+WITH reports AS ({reports}), traces AS (
+  SELECT unit_id, event_time, trace_id FROM all_events
+  WHERE flag_key = {flag} AND trace_id IS NOT NULL AND unit_id IN (SELECT unit_id FROM reports)
+)
+SELECT count(*) OVER (), count(DISTINCT unit_id) OVER (), epoch_us(reports.event_time), unit_id, guardrail, trace_id
+FROM reports ASOF LEFT JOIN traces USING (unit_id, event_time)  -- the last call before each report
+ORDER BY reports.event_time, unit_id
+LIMIT 100"""
 
 
 class SevereIssue(Detector[GuardrailRule]):
@@ -100,19 +114,19 @@ class SevereIssue(Detector[GuardrailRule]):
         return Scale(f"{events} of {' or '.join(self.rule.guardrails)}", "events", 1)
 
     def query(self, signal: Signal) -> str:
-        which = f"variation = {literal(signal.variation or '')} AND "
-        which += (
-            f"guardrail IN ({', '.join(map(literal, self.rule.guardrails))}){' AND confirmed' * self.rule.confirmed}"
+        """Return a query for all reports of a signal so far."""
+        return _REPORTS.format(
+            flag=literal(signal.flag_key),
+            variation=literal(signal.variation or ""),
+            guardrails=", ".join(map(literal, self.rule.guardrails)),
+            confirmed=" AND confirmed" * self.rule.confirmed,
+            since=format_time(signal.evidence.since - _OUT_OF_ORDER),
+            until="" if signal.ended is None else f" AND event_time < '{format_time(signal.ended)}'",
         )
-        which += "\n    AND severity <> 'info' AND abs(map_values(values)[1]) >= 0.5  -- less than a half says no"
-        places = " OR ".join(
-            f'topic = {literal(at.topic)} AND partition = {at.partition} AND "offset" = {at.first}'
-            for at in signal.evidence.offsets
-        )
-        return _REPORTS.format(events=events_of(signal, which), places=places or "false")
 
-    def affected(self, signal: Signal) -> tuple[str, str]:
-        return f"WITH units AS ({self.query(signal)})", "1"
+    def incidents_query(self, signal: Signal) -> str:
+        """Return a query for the first reports with their traces, each with the number of all, and of their units."""
+        return _INCIDENTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
 
     def reported(self, report: pa.Table, partition: int) -> Signal:
         """Return the signal of a single report, the row of a table."""

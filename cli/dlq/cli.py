@@ -53,7 +53,7 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     until: Until = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Count dead letters by topic, reason, flag and variation, except replayed and dismissed ones."""
+    """Count dead letters by topic, reason, flag, variation and wrong field, except replayed and dismissed ones."""
     now = Clock().now()
     chosen = _filter(reason, flag, at, since, until)
     settings = load()
@@ -101,6 +101,14 @@ def replay(  # noqa: PLR0913, PLR0917
             "--set", metavar="FIELD=VALUE", help="Set a field in all selected records, as in flagKey=route; repeatable."
         ),
     ] = None,
+    renames: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--rename",
+            metavar="OLD=NEW",
+            help="Only records with the field OLD, and rename it, as in conversationId=unitId; repeatable.",
+        ),
+    ] = None,
     shift: Annotated[
         str | None,
         typer.Option(help="Shift their event times, as in -1h; 0s confirms that the times are correct."),
@@ -116,7 +124,7 @@ def replay(  # noqa: PLR0913, PLR0917
     chosen = replace(_filter(reason, flag, at, since, until), variations=variation or ())
     settings = load()
     contracts = known_flags(settings.flags, open_storage(settings.lake)).usable()
-    correction = Correction.parse(assignments or (), shift, contracts)
+    correction = Correction.parse(assignments or (), shift, contracts, renames or ())
     reader = KafkaReader(settings)
     session = Replay(settings, reader, partial(_letters, settings, reader, chosen), correction)
 

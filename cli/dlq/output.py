@@ -9,7 +9,7 @@ import msgspec
 from rich.table import Table
 from rich.text import Text
 
-from contracts.dead_letters import REASONS, DeadLetter, Problem
+from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
 from contracts.durations import MINUTE
 from contracts.text import elapsed, safe, safe_bytes, shortened
 from contracts.times import format_time
@@ -22,18 +22,21 @@ SHOWN_CHARACTERS: Final = 4_000
 _MOST_GROUPS: Final = 1_000  # records can hold any number of names; further ones are counted together
 _MOST_VALUES: Final = 10  # old values of a field
 _OTHERS: Final = "(others)"
+_IDS: Final = {"unitId": "unit ID", "eventId": "event ID"}
+_NO_ID: Final = frozenset({"null", '""'})  # as JSON
 _DONE: Final[Mapping[LedgerAction, str]] = {"replay": "replayed", "dismiss": "dismissed", "restore": "listed again"}
 _REASON: Final = max(map(len, REASONS))  # characters
 
 
 @dataclass(slots=True)
 class LetterGroup:
-    """Dead letters with the same topic, reason, flag and variation. Times are µs."""
+    """Dead letters with the same topic, reason, flag, variation and wrong field. Times are µs."""
 
     topic: str
     reason: str
     flag: str | None
     variation: str | None
+    field: str | None = None
     letters: int = 0
     recent: int = 0
     """Those of the last ten minutes; if there are any, records are still refused."""
@@ -47,11 +50,11 @@ class LetterGroup:
 
 def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
     """Return the groups, largest first; `now` is in µs."""
-    groups: dict[tuple[str, str, str | None, str | None], LetterGroup] = {}
+    groups: dict[tuple[str, str, str | None, str | None, str | None], LetterGroup] = {}
     for letter in letters:
-        key = letter.topic, letter.reason, letter.flag, letter.variation
+        key = letter.topic, letter.reason, letter.flag, letter.variation, wrong_field(letter.details)
         if key not in groups and len(groups) >= _MOST_GROUPS:
-            key = letter.topic, letter.reason, _OTHERS, _OTHERS
+            key = letter.topic, letter.reason, _OTHERS, _OTHERS, None
         group = groups.setdefault(key, LetterGroup(*key))
         group.letters += 1
         group.recent += letter.failed_at_us > now - 10 * MINUTE
@@ -62,17 +65,18 @@ def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
 
 
 def groups_table(groups: Sequence[LetterGroup], now: int) -> Table:
-    """Return two lines for each group, which fit into 80 columns unless a name is long."""
+    """Return two or three lines for each group, which fit into 80 columns unless a name is long."""
     table = Table.grid(padding=(0, 2, 0, 0))
     table.add_column(justify="right", no_wrap=True)
     table.add_column(overflow="fold")
     for group in groups:
         names = (f"{group.reason:<{_REASON}}", group.flag or "no flag named", group.variation or "")
+        field = f"\nfield {safe(shortened(group.field, 40))}" if group.field else ""
         details = (
             f"newest {safe(group.example)} {elapsed(now - group.last)} ago, "
             f"first {elapsed(now - group.first)} ago, {group.recent:,} in 10 min"
         )
-        text = Text.assemble("  ".join(safe(shortened(name, 40)) for name in names), (f"\n{details}", "dim"))
+        text = Text.assemble("  ".join(safe(shortened(name, 40)) for name in names), field, (f"\n{details}", "dim"))
         table.add_row(f"{group.letters:,}", text, style="" if group.recent else "dim")
     return table
 
@@ -84,6 +88,7 @@ def groups_json(groups: Sequence[LetterGroup]) -> list[dict[str, Any]]:
             "reason": group.reason,
             "flag": group.flag,
             "variation": group.variation,
+            "field": group.field,
             "letters": group.letters,
             "last_10_minutes": group.recent,
             "first": format_time(group.first),
@@ -102,7 +107,7 @@ def letter_table(letter: DeadLetter) -> Table:
     rows = [
         ("record", letter.origin),
         ("reason", f"{letter.reason}: {letter.message}"),
-        *((f"  {'.'.join(map(str, each['loc'])) or '(value)'}", each["msg"]) for each in _errors(letter)),
+        *((f"  {'.'.join(map(str, each['loc'])) or '(value)'}", each["msg"]) for each in read_problems(letter.details)),
         ("flag", letter.flag or "-"),
         ("variation", letter.variation or "-"),
         ("published", format_time(letter.timestamp_us)),
@@ -129,7 +134,7 @@ def letter_json(letter: DeadLetter) -> dict[str, Any]:
         "reason": letter.reason,
         "stage": letter.stage,
         "message": letter.message,
-        "errors": _errors(letter),
+        "errors": read_problems(letter.details),
         "flag": letter.flag,
         "variation": letter.variation,
         "group": letter.group,
@@ -169,13 +174,22 @@ def old_values_json(old_values: OldValues) -> list[dict[str, Any]]:
 
 
 def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str]:
-    """Return a sentence for each field in which `--set` would turn different values into one."""
-    return [
-        f"--set {name}={fields[name]} merges {len(counts):,} different values into one; "
-        "to keep them apart, choose fewer letters with --variation, --flag or --at"
-        for name, counts in old_values.items()
-        if len(counts) > 1 and fields[name]
-    ]
+    """Return a sentence for each field in which `--set` would turn different values, or unknown IDs, into one."""
+    warnings = []
+    for name, counts in old_values.items():
+        if not fields[name]:
+            continue
+        if name in _IDS and counts.total() > 1 and (len(counts) > 1 or not _NO_ID.isdisjoint(counts)):
+            warnings.append(
+                f"--set {name}={fields[name]} gives {counts.total():,} records one {_IDS[name]}; "
+                f"if another field has theirs, use --rename FIELD={name}, or choose one record with --at"
+            )
+        elif len(counts) > 1:
+            warnings.append(
+                f"--set {name}={fields[name]} merges {len(counts):,} different values into one; "
+                "to keep them apart, choose fewer letters with --variation, --flag or --at"
+            )
+    return warnings
 
 
 def history_table(entries: Iterable[LedgerEntry]) -> Table:
@@ -183,7 +197,8 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
     table = Table.grid(padding=(0, 2, 0, 0))
     for entry in entries:
         time = format_time(entry.at)[:19].replace("T", " ") if entry.at else "-"
-        changes = [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
+        changes = [f"{old} renamed to {new}" for old, new in entry.changed.get("rename", {}).items()]
+        changes += [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
         changes += [f"time {entry.changed['shift']}"] if "shift" in entry.changed else []
         table.add_row(time, _DONE[entry.action], f"{entry.letters:,}", Text(safe(", ".join(changes))))
     return table
@@ -191,14 +206,6 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
 
 def history_json(entries: Iterable[LedgerEntry]) -> list[dict[str, Any]]:
     return [entry._asdict() | {"at": format_time(entry.at) if entry.at else None} for entry in entries]
-
-
-def _errors(letter: DeadLetter) -> list[Problem]:
-    """Return what is wrong with each field; nothing if the header is not as the worker writes it."""
-    try:
-        return msgspec.json.decode(letter.details, type=list[Problem])
-    except (msgspec.DecodeError, RecursionError):
-        return []
 
 
 def _value(data: bytes | None) -> object:

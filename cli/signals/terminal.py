@@ -22,7 +22,7 @@ _WIDTH: Final = 80  # columns of a chart
 _NAMES: Final = 40  # columns for the names of rules
 _HEIGHT: Final = 6  # lines
 _MOST: Final = 30
-"""Signals that are listed; --json has all."""
+"""Signals or incidents that are listed."""
 _MARGIN: Final = 9  # columns to the left of it
 _BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 _EIGHTHS: Final = 8
@@ -81,7 +81,9 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
     if rule and rule["measure"] != "events":
         parts.append(_chart(rule, signal))
     parts.append(table)
-    for number, each in enumerate(explanation["traces"]):
+    if explanation["incidents"]:
+        parts += _incidents(explanation["incidents"], trace_url)
+    for number, each in enumerate(() if explanation["incidents"] else explanation["traces"]):
         head = "" if number else "\nTraces of affected units\n"
         address = safe(address_of(each["trace_id"], trace_url))
         parts.append(Text.assemble((head, "bold"), address, (f"  {safe(each['unit_id'])}", "dim"), no_wrap=True))
@@ -89,6 +91,18 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
         typed = re.sub(r'([\\"$`])', r"\\\1", explanation["query"])  # for a shell
         parts.append(Text(f'\nSee it: evidence query "\n{typed}"', "dim"))
     return Group(*parts)
+
+
+def _incidents(incidents: Json, trace_url: str | None) -> Iterator[RenderableType]:
+    yield Text(f"\n{words.incidents(incidents)}", "bold red")
+    shown = incidents["first"][:_MOST]
+    width = max(len(safe(report["unit_id"])) for report in shown)
+    for report in shown:
+        trace = address_of(report["trace_id"], trace_url) if report["trace_id"] else ""
+        line = f"  {safe(report['unit_id']):<{width}}  {safe(report['guardrail'])}  {safe(trace)}".rstrip()
+        yield Text.assemble((words.moment(report["time"]), "dim"), line, no_wrap=True)
+    if more := incidents["reports"] - len(shown):
+        yield Text(f"{more:,} more: see the query", "dim")
 
 
 def backtested(backtest: Json) -> RenderableType:

@@ -1,7 +1,7 @@
 """Corrects what a producer got wrong in the records of dead letters, before they are published again."""
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
@@ -25,37 +25,52 @@ _CLOUD_EVENT: Final = ("ce_", "content-type")  # headers that describe the envel
 
 @dataclass(frozen=True, slots=True)
 class Correction:
-    """New values for fields of events, and for how long their time is moved."""
+    """New names and values for fields of events, and for how long their time is moved."""
 
     fields: Mapping[str, str] = field(default_factory=dict)
     """By name. Texts as typed, which the worker reads as numbers or booleans where it needs them; empty is absent."""
     shift: int | None = None
     """µs. 0 says that the time is right."""
     book: ContractBook = NO_FLAGS
+    renames: Mapping[str, str] = field(default_factory=dict)
+    """New names by old ones."""
 
     @classmethod
-    def parse(cls, assignments: Iterable[str], shift: str | None, book: ContractBook) -> Self:
-        """Read `flagKey=route` and `-1h`; SettingsError if an event has no such field, or if it is no duration."""
+    def parse(
+        cls, assignments: Iterable[str], shift: str | None, book: ContractBook, renames: Iterable[str] = ()
+    ) -> Self:
+        """Read `flagKey=route`, `-1h` and `user=unitId`; SettingsError for an unknown field or a wrong form."""
         known = _FIELDS | {metric.field for contract in book for metric in contract.fact_metrics if metric.field}
         fields = {}
         for assignment in assignments:
             name, equals, value = assignment.partition("=")
             if not equals:
                 raise SettingsError(f"--set {assignment[:80]!r} has no value; write it as --set flagKey=route")
-            if name not in known:
-                alike = get_close_matches(name, known, n=1, cutoff=0.5)
-                instead = f"did you mean {alike[0]}?" if alike else "docs/publishing.md lists them"
-                raise SettingsError(f"--set {name[:80]!r} is not a field of events; {instead}")
-            fields[name] = value
-        return cls(fields, None if shift is None else _parse_shift(shift), book)
+            fields[_checked("--set", name, known)] = value
+
+        names = {}
+        for rename in renames:
+            old, _, new = rename.rpartition("=")
+            if not old or not new:
+                raise SettingsError(f"--rename {rename[:80]!r} needs two names; write --rename conversationId=unitId")
+            names[old] = _checked("--rename", new, known)
+        return cls(fields, None if shift is None else _parse_shift(shift), book, names)
 
     def __bool__(self) -> bool:
-        return bool(self.fields or self.shift)
+        return bool(self.fields or self.shift or self.renames)
 
     def as_json(self) -> dict[str, Any]:
         """Return what is changed, as headers and the ledger keep it."""
         shift = {"shift": f"{self.shift / 1_000_000:+g}s"} if self.shift else {}
-        return ({"set": dict(self.fields)} if self.fields else {}) | shift
+        changes = {"rename": dict(self.renames), "set": dict(self.fields)}
+        return {name: change for name, change in changes.items() if change} | shift
+
+    def concerns(self, letter: DeadLetter, kind: Kind) -> bool:
+        """Return whether a record has a field that is renamed; without any, all records are concerned."""
+        if not self.renames:
+            return True
+        opened = self._open(letter, kind)
+        return opened is not None and not self.renames.keys().isdisjoint(opened[0])
 
     def applied(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
         """Return the letter with a corrected record, out of its envelope; the same if it holds no JSON object."""
@@ -65,8 +80,9 @@ class Correction:
         event, envelope = opened
         if envelope.event_id is not None and not standardized(kind, event)[0].get("eventId"):
             event["eventId"] = envelope.event_id
-        event = {name: value for name, value in event.items() if not self._is_other_spelling(kind, name, value)}
-        event |= self.fields
+        changes = {new: event.pop(old) for old, new in self.renames.items() if old in event} | dict(self.fields)
+        event = {name: value for name, value in event.items() if not _is_other_spelling(kind, name, value, changes)}
+        event |= changes
         if self.shift or envelope.time is not None:
             event["timestamp"] = self._time(event, kind, letter, envelope)
         headers = [header for header in letter.original_headers if not header[0].startswith(_CLOUD_EVENT)]
@@ -96,14 +112,6 @@ class Correction:
                 return event, envelope
         return None
 
-    def _is_other_spelling(self, kind: Kind, name: str, value: Any) -> bool:  # noqa: ANN401 - any JSON
-        """Return whether the worker reads a field as one that is set, such as `flag_key` as `flagKey`."""
-        if name in _FIELDS or name in self.fields:
-            return False
-        alone = standardized(kind, {name: value})[0]
-        defaults = standardized(kind, {})[0]
-        return any(alone.get(target) != defaults.get(target) for target in self.fields)
-
     def _time(self, event: Mapping[str, Any], kind: Kind, letter: DeadLetter, envelope: Opened) -> object:
         """Return the time that counts, moved; the same value if it is none."""
         copied = [
@@ -120,6 +128,24 @@ class Correction:
 
 
 UNCHANGED: Final = Correction()
+
+
+def _checked(option: str, name: str, known: Collection[str]) -> str:
+    """Return the name of a field of events; SettingsError for any other."""
+    if name not in known:
+        alike = get_close_matches(name, known, n=1, cutoff=0.5)
+        instead = f"did you mean {alike[0]}?" if alike else "docs/publishing.md lists them"
+        raise SettingsError(f"{option} {name[:80]!r} is not a field of events; {instead}")
+    return name
+
+
+def _is_other_spelling(kind: Kind, name: str, value: Any, changed: Collection[str]) -> bool:  # noqa: ANN401 - any JSON
+    """Return whether the worker reads a field as one that is changed, such as `flag_key` as `flagKey`."""
+    if name in _FIELDS or name in changed:
+        return False
+    alone = standardized(kind, {name: value})[0]
+    defaults = standardized(kind, {})[0]
+    return any(alone.get(target) != defaults.get(target) for target in changed)
 
 
 def _parse_shift(text: str) -> int:

@@ -93,7 +93,9 @@ class Replay:
         return ReplayJudge(self._settings, self._correction.book, partitions, self._correction)
 
     def _wanted(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
-        return (letter for letter in self._letters() if letter.origin not in ledger.dismissed)
+        for letter in self._letters():
+            if letter.origin not in ledger.dismissed and self._correction.concerns(letter, self._kinds[letter.topic]):
+                yield letter
 
     def _correct(self, letter: DeadLetter) -> DeadLetter:
         return self._correction.applied(letter, self._kinds[letter.topic])

@@ -17,7 +17,7 @@ from operations.serve.cache import Cached
 from operations.serve.content import RenderedReadout
 from operations.serve.site import FRESH_S, Site
 from pipeline.clock import Clock
-from readout.web.dead_letters import dead_letters_page
+from readout.web.dead_letters import count_refused_by_flag, dead_letters_page
 from readout.web.manual import manual_page, manual_pages
 from readout.web.overview import FlagRow, by_urgency, overview_page
 from readout.web.signals import signal_page, signals_page
@@ -52,6 +52,7 @@ class Routes:
             "/api/readouts/{flag:.+}": self._readout_json,
             "/signals/": self._signals,
             "/signals/{id}": self._signal,
+            "/dead-letters/": self._dead_letters,
             "/dead-letters/{flag:[^/]+}": self._dead_letters,
             "/docs/{page}": self._manual,
             "/{flag:.+}": self._readout,
@@ -68,7 +69,8 @@ class Routes:
         if unit_id := request.query.get("unit", "").strip():
             return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._trace_url)))
         rows = await self._rows()
-        response = _aged(overview_page(rows, datetime.now(UTC)), self._site.catalog)
+        page = overview_page(rows, datetime.now(UTC))
+        response = _aged(page, self._site.catalog)
         is_pending = any(row.status == "pending" for row in rows)
         response.headers["Refresh"] = _PENDING_RELOAD if is_pending else f"{FRESH_S:.0f}"
         return response
@@ -76,7 +78,19 @@ class Routes:
     async def _overview_json(self, _: web.Request) -> web.Response:
         rows = await self._rows()
         catalog = self._site.catalog
-        return _json(msgspec.json.encode({"as_of": catalog.computed_at, "flags": rows}), catalog)
+        letters = await self._letters_without_flag()
+        overview = {"as_of": catalog.computed_at, "flags": rows, "dead_letters_without_flag": letters}
+        return _json(msgspec.json.encode(overview), catalog)
+
+    async def _letters_without_flag(self) -> int | None:
+        """Return how many dead letters name no known flag; None while that is not known."""
+        counting = self._site.detail("refused", partial(count_refused_by_flag, self._site.lake))
+        try:
+            counts, _ = await asyncio.wait_for(counting, _CHART_S)
+        except (TimeoutError, EvidenceError):
+            return None
+        known = (await self._site.current_catalog()).experiments
+        return sum(count for flag_key, count in counts.items() if flag_key not in known)
 
     async def _rows(self) -> list[FlagRow]:
         entries = await self._site.all_readouts(_FIRST_OVERVIEW_S)
@@ -126,8 +140,9 @@ class Routes:
         return _aged(page(about, self._trace_url), entry)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
-        flag_key = request.match_info["flag"]
-        await self._site.check_known(flag_key)
+        flag_key = request.match_info.get("flag")
+        if flag_key is not None:
+            await self._site.check_known(flag_key)
         compute = partial(dead_letters_page, self._site.lake, flag_key)
         return _aged(*await self._site.detail(("dead letters", flag_key), compute))
 

@@ -14,6 +14,7 @@ from aiohttp.typedefs import Handler
 log = logging.getLogger(__name__)
 
 _BACKLOG: Final = 64  # connections accepted in one turn of the event loop
+_LONGEST_HEADER: Final = 64 * 1024  # bytes; the cookies of login proxies exceed aiohttp's 8 KB
 
 _PROTOCOL_LOG: Final = logging.getLogger(f"{__name__}.protocol")
 _PROTOCOL_LOG.disabled = True  # aiohttp logs each malformed request with its text, which may have a unit ID
@@ -25,7 +26,9 @@ class HttpServer:
     def __init__(self, app: web.Application, *, most_connections: int, seconds: float) -> None:
         """Give each client `seconds` to send its request, and again to read the response."""
         app.middlewares.insert(0, self._handle)
-        self._runner = web.AppRunner(app, access_log=None, logger=_PROTOCOL_LOG, shutdown_timeout=1)
+        self._runner = web.AppRunner(
+            app, access_log=None, logger=_PROTOCOL_LOG, shutdown_timeout=1, max_field_size=_LONGEST_HEADER
+        )
         self._most_connections = most_connections
         self._seconds = seconds
         self._server: asyncio.Server | None = None

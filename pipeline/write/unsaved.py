@@ -21,6 +21,7 @@ class RefusedRecord(NamedTuple):
     variation: str | None
     unit_id: str | None
     event_time: int | None = None
+    field: str | None = None
 
 
 @dataclass(slots=True)

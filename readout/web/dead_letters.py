@@ -1,4 +1,4 @@
-"""The dead letters of a flag, as the lake has recorded them. Their content is only in Kafka."""
+"""The dead letters of a flag or of the whole lake, as the lake has recorded them. Their content is only in Kafka."""
 
 from typing import Final, NamedTuple
 
@@ -12,28 +12,32 @@ from sinks.views import query_tables
 
 _COUNTS: Final = """
     WITH letters AS (
-        SELECT reason, variation, topic, partition, "offset", record_time AS time
+        SELECT reason, flag_key, variation, field, topic, partition, "offset", record_time AS time
         FROM refused
-        WHERE flag_key = $flag AND reason <> 'rerouted'
+        WHERE ($flag IS NULL OR flag_key = $flag) AND reason <> 'rerouted'
         UNION ALL
-        SELECT reason, variation, topic, partition, "offset", event_time
+        SELECT reason, flag_key, variation, NULL, topic, partition, "offset", event_time
         FROM unjoined
-        WHERE flag_key = $flag AND reason IN ('late', 'no_exposure')
+        WHERE ($flag IS NULL OR flag_key = $flag) AND reason IN ('late', 'no_exposure')
     )
     SELECT
-        reason, variation, count(*), count(*) FILTER (time > now() - INTERVAL 1 HOUR), epoch_us(max(time)) AS newest,
+        reason, flag_key, variation, field,
+        count(*), count(*) FILTER (time > now() - INTERVAL 1 HOUR), epoch_us(max(time)) AS newest,
         arg_max(concat_ws('/', topic, partition, "offset"), time)
     FROM letters
-    GROUP BY reason, variation, topic
-    ORDER BY newest DESC, reason, variation
+    GROUP BY reason, flag_key, variation, field, topic
+    ORDER BY newest DESC, reason, flag_key, variation, field
 """
 
 
 class DeadLetterCount(NamedTuple):
-    """The dead letters of one reason, variation and topic."""
+    """The dead letters of one reason, flag, variation, wrong field and topic."""
 
     reason: str
+    flag_key: str | None
+    """As the records name it, known or not."""
     variation: str | None
+    field: str | None
     records: int
     in_last_hour: int
     newest: int
@@ -42,8 +46,8 @@ class DeadLetterCount(NamedTuple):
     """The position of the newest one, as `evidence dlq show` takes it."""
 
 
-def count_dead_letters(lake: str, flag_key: str) -> list[DeadLetterCount]:
-    """Return the counts of a flag, the most recent first. Raises what `query_tables` raises."""
+def count_dead_letters(lake: str, flag_key: str | None) -> list[DeadLetterCount]:
+    """Return the counts of a flag or of all records, the most recent first. Raises what `query_tables` raises."""
 
     def read(connection: duckdb.DuckDBPyConnection) -> list[DeadLetterCount]:
         return [DeadLetterCount(*row) for row in connection.execute(_COUNTS, {"flag": flag_key}).fetchall()]
@@ -51,8 +55,14 @@ def count_dead_letters(lake: str, flag_key: str) -> list[DeadLetterCount]:
     return query_tables(lake, read, Selection(("refused", "unjoined"), flag=flag_key))
 
 
-def dead_letters_page(lake: str, flag_key: str) -> str:
-    """Return the page of a flag's dead letters."""
+def count_refused_by_flag(lake: str) -> dict[str | None, int]:
+    """Return how many refused records name each flag, known or not. Raises what `query_tables` raises."""
+    query = "SELECT flag_key, count(*) FROM refused WHERE reason <> 'rerouted' GROUP BY flag_key"
+    return query_tables(lake, lambda connection: dict(connection.sql(query).fetchall()), Selection(["refused"]))
+
+
+def dead_letters_page(lake: str, flag_key: str | None) -> str:
+    """Return the page of a flag's dead letters, or of all."""
     counts = count_dead_letters(lake, flag_key)
     return render(
         "dead_letters.html", "../", flag_key=flag_key, counts=counts, reasons=REASONS, to_datetime=to_datetime

@@ -100,6 +100,7 @@ REFUSED: Final = pa.schema(
         *(pa.field(name, _text) for name in ("flag_key", "variation", "unit_id")),
         pa.field("event_time", TIMESTAMP),
         _GENERATION,
+        pa.field("field", _text),
     ]
 )
 

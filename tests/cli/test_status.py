@@ -3,6 +3,7 @@
 import io
 from collections.abc import Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
@@ -17,6 +18,7 @@ from operations.status import (
     RefusedCount,
     Status,
     blockers,
+    disk_blockers,
     look,
     partition_states,
 )
@@ -271,3 +273,10 @@ def test_the_screen_names_flags_whose_rules_are_behind() -> None:
     assert "Rollback rules are behind b →" in text
     assert "window rules evaluated up to 1 h ago: b evaluated up to 1 min ago: a" in text
     assert "segment rules not evaluated yet: b evaluated up to 1 h ago: a" in text
+
+
+@pytest.mark.parametrize(("free", "is_full"), [(0, True), (20 * 10**6, True), (10**9, False)])
+def test_a_full_disk_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, free: int, is_full) -> None:
+    assert [*disk_blockers("s3://bucket/lake")] == []
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=free, total=10**12))
+    assert ["disk is full" in blocker.text for blocker in disk_blockers(str(tmp_path))] == [True] * is_full

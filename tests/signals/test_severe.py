@@ -4,12 +4,16 @@ import json
 from contextlib import closing
 from pathlib import Path
 
+from cli.signals import terminal
+from readout.web.signals import signal_page
 from signals.detectors import detectors_of
+from signals.explanation import explanation
 from signals.severe_issue import severe_issues
 from signals.signal import Signal
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
+from tests.operations.dead_letters.test_output import printed
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 
 RULES = "  rollbackWhen:\n    unsafe: {guardrails: [unsafe_answer], confirmed: true}\n"
@@ -69,3 +73,23 @@ def test_the_query_finds_an_issue_that_is_reported_after_the_metric_window(tmp_p
     with closing(connect(tmp_path)) as connection:
         rows = connection.sql(detectors_of(CONTRACT)[0].query(signal)).fetchall()
     assert [row[2] for row in rows] == ["a"]
+
+
+def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path: Path) -> None:
+    lab, storage = Lab(contracts=(CONTRACT,)), LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    units = [f"u{number:02}" for number in range(17)]
+    lab.publish("exposures", *(exposure(unit, 12, traceId=f"{unit[1:]:a>32}") for unit in units[1:]))
+    later = report("u01", timestamp="2026-06-07T12:20:00Z")
+    lab.publish("guardrails", *map(report, units), later, later, report("other", "candidate"))
+    writer = lab.writer(storage)
+    lab.read_all(writer)
+    unsaved = lab.checkpoint(writer, close=False)
+    signal = next(severe_issues([CONTRACT], unsaved.events, 0))
+
+    about = explanation(tmp_path, signal)
+    assert [each["unit_id"] for each in about["incidents"]["first"]] == [*units, "u01"]
+    assert about["traces"][0] == {"unit_id": "u01", "trace_id": f"{'01':a>32}"}
+    for shown in (signal_page(signal, None, NOON, about), "\n".join(printed(terminal.explained(about, NOON)))):
+        assert "18 incidents in 17 units" in shown
+        assert f"{'16':a>32}" in shown

@@ -109,3 +109,19 @@ def test_a_record_of_a_wrong_clock_is_sent_only_with_another_time(tmp_path: Path
 
     assert decide(None) == ("clock", "--shift -1h")
     assert decide("-1h") == decide("0s") == ("send", "")
+
+
+def test_a_renamed_field_keeps_each_records_own_value() -> None:
+    correction = Correction.parse((), None, BOOK, ["conversationId=unitId"])
+    for unit in ("u1", "u2"):
+        wrong = letter(outcome(unit, 1, unit_id="stale").replace(b"unitId", b"conversationId"))
+        assert correction.concerns(wrong, "outcome")
+        assert json.loads(correction.applied(wrong, "outcome").value or b"") == json.loads(outcome(unit, 1))
+    assert not any(correction.concerns(letter(value), "outcome") for value in (outcome("u3", 1), b"{", None))
+    assert correction.as_json() == {"rename": {"conversationId": "unitId"}}
+
+
+@pytest.mark.parametrize(("rename", "problem"), [("a", "needs two names"), ("a=unitID", "did you mean unitId")])
+def test_a_wrong_rename_is_explained(rename: str, problem: str) -> None:
+    with pytest.raises(SettingsError, match=problem):
+        Correction.parse((), None, BOOK, [rename])

@@ -2,6 +2,7 @@
 
 import json
 import unicodedata
+from collections import Counter
 from contextlib import redirect_stdout
 from io import StringIO
 from typing import Any
@@ -183,3 +184,23 @@ def test_a_summary_counts_the_letters_of_each_decision() -> None:
             {"decision": "refused", "problem": unknown.problem, "letters": 2, "example": "outcomes/0/0"},
         ],
     }
+
+
+def test_letters_are_grouped_by_the_field_that_is_wrong() -> None:
+    paths = [["unitId"], ["attributes", "a"], ["attributes", "b"], []]
+    letters = [letter(b"{}", details=json.dumps([{"type": "t", "loc": path, "msg": "m"}])) for path in paths]
+    groups = output.count_letters(letters, LATER)
+    assert {group["field"]: group["letters"] for group in output.groups_json(groups)} == {
+        "attributes": 2,
+        "unitId": 1,
+        None: 1,
+    }
+    assert "field attributes" in printed(output.groups_table(groups, LATER))[1]
+
+
+@pytest.mark.parametrize(
+    ("old", "warns"), [({"null": 40}, True), ({'"a"': 1, '"b"': 1}, True), ({"null": 1}, False), ({'"a"': 40}, False)]
+)
+def test_one_unit_id_for_different_records_is_warned_of(old: dict[str, int], warns) -> None:
+    warnings = output.merge_warnings({"unitId": Counter(old)}, {"unitId": "u"})
+    assert ["--rename FIELD=unitId" in warning for warning in warnings] == [True] * warns

@@ -19,6 +19,7 @@ from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from tests.pipeline.lab import Lab, exposure
 from tests.readout.lakes import FLAG
 from tests.served import get, served
 from tests.signals.test_signal import SIGNAL
@@ -169,3 +170,24 @@ def test_runbooks_open_without_a_lake(tmp_path: Path) -> None:
     with served(tmp_path) as address:
         assert get(address).status == 503
         assert '<h2 id="evidencestoragefailing">' in get(address + "docs/alerts.md").text
+
+
+def test_the_large_cookies_of_login_proxies_are_accepted(lake: Path) -> None:
+    with served(lake) as address:
+        assert get(address + "answers", {"Cookie": f"session={'x' * 30_000}"}).status == 200
+
+
+def test_dead_letters_without_a_known_flag_are_counted_and_listed(tmp_path: Path) -> None:
+    lab, storage = Lab(), LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    lab.publish(
+        "exposures", *[b"{'a': 1}"] * 3, *[exposure("a", 0, flagKey="<i>typo")] * 4, exposure("b", 0, failed=[])
+    )
+    writer = lab.writer(storage)
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=False)
+    with served(tmp_path) as address:
+        until(lambda: json.loads(get(address + "api/overview").text)["dead_letters_without_flag"] == 7, 30, "the count")
+        every, own = (get(f"{address}dead-letters/{flag}").text for flag in ("", "route"))
+    assert all(text in every for text in ("8 dead letters", "not_json", "&lt;i&gt;typo", ">flagKey<", ">failed<"))
+    assert all(text in own for text in ("1 dead letter<", ">failed<"))
