@@ -212,7 +212,7 @@ def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFin
             if not isinstance(metric, Metric) or metric.table is None:
                 continue
             try:
-                next(rows_of(metric.table, metric.field, lake))
+                next(rows_of(metric.table, metric.field, lake, metric.where))
             except UnreadableTable as error:
                 path = ("experiment", "metrics", metric.name, "table")
                 line = read_yaml(contract.text, contract.file).line(path)

@@ -49,6 +49,12 @@ def _plain(value: object) -> object:
     return value
 
 
+def _listed(values: object) -> object:
+    return tuple(values) if isinstance(values, list | tuple) else (values,)
+
+
+_PLAIN_TYPES: Final = ["string", "number", "boolean"]
+
 VariationName = Annotated[
     Name,
     BeforeValidator(_variation),
@@ -61,6 +67,12 @@ TablePath = Annotated[str, Field(min_length=1, max_length=2048)]
 Share = Annotated[float, Field(ge=0, le=1)]
 UnitCount = Annotated[int, Field(ge=1)]
 PlainValue = Annotated[str | bool | float, BeforeValidator(_plain)]
+Wanted = Annotated[
+    tuple[PlainValue, ...],
+    Field(min_length=1),
+    BeforeValidator(_listed),
+    WithJsonSchema({"type": [*_PLAIN_TYPES, "array"], "items": {"type": _PLAIN_TYPES}, "minItems": 1}),
+]
 
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]
@@ -154,9 +166,16 @@ _MARGIN: Final = (
 class TableColumns(_Block):
     """Where a table has what the metric reads. Each row is an event; those without a unit or a time do not count."""
 
-    unit: Name = Field(description="Column with the ID of the unit.")
-    time: Name = Field(
-        description="Column with the time of the event, in UTC without a zone. A day without a time counts as its end."
+    unit: Name | None = Field(None, description="Column with the ID of the unit. Required without `trace`.")
+    time: Name | None = Field(
+        None,
+        description="Column with the time of the event, in UTC without a zone. A day without a time counts as its end. "
+        "Required without `trace`.",
+    )
+    trace: Name | None = Field(
+        None,
+        description="In place of `unit` and `time`: column with a trace ID. The exposure with this `traceId` gives the "
+        "unit and the time.",
     )
     value: Name | None = Field(
         None, description="Column with the value. `aggregate: count` and `aggregate: happened` work without one."
@@ -182,6 +201,11 @@ class MetricDefinition(_Block):
     field: Name | None = Field(
         None, description="Field of the outcome. `aggregate: count` and `aggregate: happened` work without one."
     )
+    where: dict[Name, Wanted] = Field(
+        default_factory=dict,
+        description="Only events or rows count that have this value in a field or column, or one of a list, such as "
+        "`{status: [escalated, reopened]}`.",
+    )
     kind: MetricKind = Field(
         description="`proportion` (share of yes; numbers below 0 are no, above 1 yes), `mean` or `quantile`."
     )
@@ -198,6 +222,9 @@ class MetricDefinition(_Block):
         None,
         description="Value of units without any event, such as `0` for refunds, which most units do not have. Without "
         "it, they have no value.",
+    )
+    after: WindowLength | None = Field(
+        None, description="Only events from this long after the first exposure count, up to `window`, such as `1d`."
     )
     window: WindowLength = Field(
         description="How long events count after the first exposure, such as `24h`. At most `90d`."

@@ -26,9 +26,11 @@ from contracts.flag_files import (
     MetricRule,
     RatioDefinition,
     SegmentRule,
+    TableColumns,
     VariationRoute,
 )
 from contracts.lookalikes import hidden_in_name, hidden_in_text
+from contracts.wire_forms import FIELD_READERS
 from contracts.yaml_lines import YamlFile, read_yaml
 
 FieldPath = tuple[str | int, ...]
@@ -244,6 +246,9 @@ def _wrong_metric(
         yield (*path, named[-1]), f"stands in place of {named[0]}; remove one of them"
     yield from _wrong_field(metric, path) if metric.table is None else _wrong_columns(metric, path)
     yield from _wrong_kind(metric, path)
+    yield from _wrong_conditions(metric, path)
+    if metric.after is not None and metric.after >= metric.window:
+        yield (*path, "after"), "must be shorter than window, which is also measured from the first exposure"
     if attributes is not None and metric.unit not in {None, *attributes}:  # facts would not keep it
         yield (*path, "unit"), f"{metric.unit!r} is not in experiment.attributes; add it there"
 
@@ -259,7 +264,28 @@ def _wrong_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldPro
         yield (*path, "field"), "is not for aggregate: happened; remove it, or use aggregate: any with missing: 0"
 
 
+def _wrong_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+    """Yield conditions on the contract's own fields, which events do not keep among their values."""
+    if metric.table is None:
+        fields = FIELD_READERS["outcome"].keys() | ({"guardrail"} if metric.guardrail else set())
+        for name in sorted(fields & metric.where.keys()):
+            yield (*path, "where", name), "is a field of all events; name one of your own, or an attribute"
+
+
+def _wrong_places(metric: MetricDefinition, columns: TableColumns, path: FieldPath) -> Iterator[FieldProblem]:
+    """Yield what keeps the rows of a table from having a unit and a time."""
+    for name in ("unit", "time"):
+        if columns.trace is None and getattr(columns, name) is None:
+            yield (*path, "columns", name), "is missing; add it, or name a trace in place of unit and time"
+        elif columns.trace is not None and getattr(columns, name) is not None:
+            yield (*path, "columns", name), "is given by the exposure of the trace; remove it"
+    if columns.trace is not None and metric.unit is not None:
+        yield (*path, "unit"), "is not for a table of traces, whose exposures give the unit; remove it"
+
+
 def _wrong_columns(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+    if metric.columns is not None:
+        yield from _wrong_places(metric, metric.columns, path)
     if metric.field is not None:
         yield (*path, "field"), "is only for events; name the column of the table in columns, as value"
     if metric.columns is None:
@@ -342,6 +368,8 @@ def _unusable(
         yield path, f"{name!r} reads a table, which rules cannot; name a metric with event"
     elif metric is not None and metric.guardrail is not None:
         yield path, f"{name!r} reads guardrail events; use a rule with guardrails: [{metric.guardrail}]"
+    elif metric is not None and metric.after is not None and isinstance(rule, MetricRule):
+        yield path, f"{name!r} has after, but a threshold looks at recent events of all ages; use a rule with worseBy"
     elif metric is not None and metric.aggregate == "happened" and isinstance(rule, MetricRule) and rule.above is None:
         yield path, f"{name!r} has no lower bound, since an event may still happen; use above, or name another metric"
 

@@ -14,6 +14,7 @@ from typing import ClassVar, Final, Literal
 from pydantic_core import from_json
 
 from contracts.aggregates import Aggregate, traits
+from contracts.conditions import Condition
 from contracts.durations import DAY
 from contracts.errors import ContractError
 from contracts.flag_files import (
@@ -95,7 +96,11 @@ class Table:
     path: str
     """As the flag file has it."""
     unit: str
-    time: str
+    """The column with the ID of the unit, or of a trace."""
+    time: str | None
+    """None for a table of traces."""
+    traces_of: str | None = None
+    """The flag whose exposures give each row's unit and time, if the rows name traces."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +126,15 @@ class Metric:
     table: Table | None = None
     per_call: bool = False
     """Whether readouts compare single events (`aggregate: each`). Facts hold the mean of a unit's events."""
+    where: tuple[Condition, ...] = ()
+    """What an event must have to count."""
+    after_us: int = 0
+    """Events count from this long after the window's start; with 0, also those that are a little early."""
+
+    @property
+    def least_age(self) -> int:
+        """How long after the window's start an event counts at the earliest, in µs."""
+        return self.after_us or -ALLOWED_EARLINESS
 
     @property
     def parts(self) -> "tuple[Metric, ...]":
@@ -206,6 +220,12 @@ class Contract:
     def rollback_rules(self) -> Mapping[str, RollbackRule]:
         return self.experiment.rollback_when if self.experiment else {}
 
+    @property
+    def named_fields(self) -> frozenset[str]:
+        """The fields of events that conditions name. Outcomes and guardrails keep their texts among the attributes."""
+        parts = (part for metric in self.all_metrics for part in metric.parts if part.table is None)
+        return frozenset(condition.field for part in parts for condition in part.where)
+
     def metric(self, name: str) -> Metric:
         """Return the metric with this name; one that a rule names is there."""
         return next(metric for metric in self.fact_metrics if metric.name == name)
@@ -274,7 +294,7 @@ def unit_kind(name: str) -> str:
 def contract_of(document: FlagFile, text: str, file: str) -> Contract:
     """Return the contract that a valid document stands for; `text` is what it was read from."""
     flag, experiment = document.flag, document.experiment
-    all_metrics = _metrics(experiment) if experiment else ()
+    all_metrics = _metrics(experiment, flag.key) if experiment else ()
     of_events = [each for each in all_metrics if isinstance(each, Metric) and each.table is None]
     fact_metrics = tuple(each for each in of_events if each.unit is None and each.reads == "outcome")
     assignment = flag.assignment
@@ -330,11 +350,13 @@ def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
     return isinstance(read, bool) == isinstance(serves, bool) and read == serves
 
 
-def _metrics(experiment: Experiment) -> tuple[Metric | Ratio, ...]:
+def _metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | Ratio, ...]:
     roles: dict[str | None, Role] = dict.fromkeys(experiment.guardrail_metrics, "guardrail")
     roles[experiment.primary_metric] = "primary"
     definitions = [(name, of, roles.get(name, "other")) for name, of in experiment.metrics.items()]
-    read = {name: _metric(name, of, role) for name, of, role in definitions if isinstance(of, MetricDefinition)}
+    read = {
+        name: _metric(name, of, role, flag_key) for name, of, role in definitions if isinstance(of, MetricDefinition)
+    }
     return tuple(
         Ratio(name, read[of.numerator], read[of.denominator], of.goal, role, of.margin)
         if isinstance(of, RatioDefinition)
@@ -343,7 +365,7 @@ def _metrics(experiment: Experiment) -> tuple[Metric | Ratio, ...]:
     )
 
 
-def _metric(name: str, of: MetricDefinition, role: Role) -> Metric:
+def _metric(name: str, of: MetricDefinition, role: Role, flag_key: str) -> Metric:
     reads: MetricSource = "table" if of.columns else "guardrail" if of.guardrail else "outcome"
     fields = {"outcome": of.field, "guardrail": "value", "table": of.columns.value if of.columns else None}
     aggregate: Aggregate = "mean" if of.aggregate == "each" else of.aggregate
@@ -362,5 +384,15 @@ def _metric(name: str, of: MetricDefinition, role: Role) -> Metric:
         missing=of.missing if traits(aggregate).reads_values else 0.0,
         margin=of.margin,
         unit=of.unit,
-        table=Table(of.table, of.columns.unit, of.columns.time) if of.table and of.columns else None,
+        table=_table(of, flag_key),
+        where=tuple(Condition.of(field, values) for field, values in sorted(of.where.items())),
+        after_us=of.after or 0,
     )
+
+
+def _table(of: MetricDefinition, flag_key: str) -> Table | None:
+    if of.table is None or of.columns is None:
+        return None
+    if of.columns.trace is not None:
+        return Table(of.table, of.columns.trace, None, traces_of=flag_key)
+    return Table(of.table, of.columns.unit or "", of.columns.time)

@@ -62,6 +62,9 @@ def flag_file_schema() -> Schema:
     parts: Schema = schema["$defs"]
     parts["Flag"] |= _typed_variations(parts["Flag"])
     parts["MetricDefinition"]["allOf"] = list(_METRIC)
+    by_trace = {"allOf": [_has("trace", _TEXT), _without("unit", "time")]}
+    by_unit = {"allOf": [_has("unit", _TEXT), _has("time", _TEXT), _without("trace")]}
+    parts["TableColumns"]["oneOf"] = [by_unit, by_trace]
     parts["MetricRule"]["oneOf"] = [_either("above", "below"), _either("below", "above")]
     for name in ("attributes", "guardrailMetrics"):
         rule = parts["Experiment"]["properties"][name]

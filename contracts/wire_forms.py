@@ -43,6 +43,12 @@ class OddField(NamedTuple):
     why: str
 
 
+class OddText(OddField):
+    """An odd field with a value that an event can keep as text, if a flag file names the field."""
+
+    text: str
+
+
 FieldReader = Callable[[Json, list[OddField]], Json]
 """Does what a `Standardizer` does, and adds what it ignores to the odd fields."""
 
@@ -96,15 +102,23 @@ def field_meant(kind: Kind, name: str, value: Json) -> str | None:
 def read_other(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
     """Return the value of a field that is not the contract's, if it is a metric; otherwise add it to the odd fields."""
     if kind != "outcome":
-        odd.append(OddField(name, f"no field of {kind}s"))
+        odd.append(_odd(name, f"no field of {kind}s", as_text(value)))
         return None
     if value is None or value == "":
         return None
-    number = _number(value)
+    number = as_number(value)
     if isinstance(number, _NUMBER_TYPES) and abs(number) <= _GREATEST and 0 < len(name) <= NAME_LENGTH:
         return number
-    odd.append(OddField(name, "no number or boolean, so no metric"))
+    odd.append(_odd(name, "no number or boolean, so no metric", value))
     return None
+
+
+def _odd(name: str, why: str, value: Json) -> OddField:
+    if not isinstance(value, str) or not value:
+        return OddField(name, why)
+    field = OddText(name, why)
+    field.text = value
+    return field
 
 
 def unix_time(value: Json) -> int | None:
@@ -136,7 +150,7 @@ def _letters(name: str) -> str:
 # ── Forms of single values ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _text(value: Json) -> Json:
+def as_text(value: Json) -> Json:
     """Read a number or boolean as the text that people write for it."""
     match value:
         case str():
@@ -153,7 +167,7 @@ def _text(value: Json) -> Json:
 
 
 def _optional_text(value: Json) -> Json:
-    return _text(value) if value != "" else None
+    return as_text(value) if value != "" else None
 
 
 def _boolean(value: Json) -> Json:
@@ -164,7 +178,7 @@ def _boolean(value: Json) -> Json:
     return bool(value) if isinstance(value, int | float) and value in {0, 1} else value
 
 
-def _number(value: Json) -> Json:
+def as_number(value: Json) -> Json:
     """Read a text that holds a number or a boolean; return a number as a double."""
     if isinstance(value, str):
         text = value.strip()
@@ -202,7 +216,7 @@ def _attributes(value: Json, odd: list[OddField]) -> dict[str, str] | None:
         return None
     kept = {}
     for name, each in value.items():
-        text = each if isinstance(each, str) else _text(each)
+        text = each if isinstance(each, str) else as_text(each)
         if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH:
             kept[name] = text
         elif text is not None:
@@ -211,7 +225,7 @@ def _attributes(value: Json, odd: list[OddField]) -> dict[str, str] | None:
 
 
 def _segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
-    texts = [_text(each) for each in (value if isinstance(value, list) else [value]) if each not in (None, "", {})]
+    texts = [as_text(each) for each in (value if isinstance(value, list) else [value]) if each not in (None, "", {})]
     kept = tuple(text for text in texts if isinstance(text, str) and len(text) <= NAME_LENGTH)
     if len(kept) < len(texts):
         odd.append(OddField("segments", "not only texts of up to 256 characters"))
@@ -249,7 +263,7 @@ _OWN_READERS: Final[Mapping[str, FieldReader]] = {
     "fallbackUsed": _whole(_boolean),
     "failed": _whole(_boolean),
     "confirmed": _whole(_boolean),
-    "value": _whole(_number),
+    "value": _whole(as_number),
     "severity": _whole(_severity),
     "timestamp": _whole(_time),
     "attributes": _attributes,
@@ -260,7 +274,7 @@ _OWN_READERS: Final[Mapping[str, FieldReader]] = {
 }
 FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {
-        str(info.alias): _OWN_READERS.get(str(info.alias), _whole(_text if info.is_required() else _optional_text))
+        str(info.alias): _OWN_READERS.get(str(info.alias), _whole(as_text if info.is_required() else _optional_text))
         for info in model.model_fields.values()
     }
     for kind, model in MODELS.items()

@@ -74,7 +74,7 @@ class _Lane:
 class Signaller:
     """Raises the signals that one worker finds, and publishes them."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - what the worker provides, one argument each
         self,
         settings: Settings,
         storage: Storage,
@@ -82,6 +82,7 @@ class Signaller:
         on_change: Callable[[Signal], None] = lambda _: None,
         *,
         is_backfill: bool = False,
+        relay_backlog: Callable[[], int] = lambda: 0,
     ) -> None:
         """`on_change` is called with each signal in the lake, when it changes, and again later."""
         self._settings = settings
@@ -96,6 +97,7 @@ class Signaller:
             clock=clock.now,
             out_of_orderness=settings.out_of_orderness,
             is_backfill=is_backfill,
+            relay_backlog=relay_backlog,
         )
         self._comparisons = ComparisonEvaluator(storage, self._store)
         self._segments = SegmentEvaluator(

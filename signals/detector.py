@@ -29,6 +29,7 @@ from sinks.query.sql_text import literal
 WATCHED: Final = [
     *("kind", "event_time", "record_time", "unit_id", "variation", "event", "model_route", "contract_version"),
     *("fallback_used", "failed", "cancelled", "values", "guardrail", "severity", "confirmed", "segments"),
+    "attributes",
 ]
 """The columns of events that detectors read, as in `contracts.columns.EVENT`."""
 

@@ -6,7 +6,7 @@ before it was read, the partition is read again.
 """
 
 from collections.abc import Callable, Collection
-from contextlib import closing
+from contextlib import closing, suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -58,7 +58,8 @@ def audit(
         raise SettingsError(f"the lake has no partition {unknown[0]}; it has: {', '.join(map(str, chains)) or 'none'}")
     with without_collector(), closing(Scratch(ReroutedRecords.SCHEMAS, scratch)) as rows:
         copies = ReroutedRecords(rows)
-        one = _Audit(storage, topics, copies, progress, scratch, audit_earlier_generations(storage, report, scratch))
+        earlier_units = audit_earlier_generations(storage, report, scratch)
+        one = _Audit(storage, topics, copies, progress, scratch, earlier_units, _named_fields(storage))
         for partition in report.partitions:
             report = one.with_partition(chains[partition], report)
         if partitions is None:
@@ -83,6 +84,7 @@ class _Audit:
     scratch: Path | None
     earlier_units: pa.Table | None
     """Units with records of earlier generations; None if they are unknown."""
+    named_fields: set[str]
     files: dict[int, tuple[int, set[str]]] = field(default_factory=dict)
     """By partition: the number of the manifest that was audited, and the table files that it names."""
     done: int = 0
@@ -141,6 +143,7 @@ class _Audit:
             report.kept("facts", horizon.facts_since)
         store_files(self.storage, manifest, files, rows, report)
         contracts = self._contracts(manifest, report)
+        rows.add("named_fields", [(name,) for name in self.named_fields])
         starts = None
         if self.topics is not None:
             self.total += sum(topic.next_offset - topic.first_offset for topic in topics)
@@ -180,3 +183,14 @@ class _Audit:
             else:
                 report.wrong("contracts", "missing or changed", name)
         return contracts
+
+
+def _named_fields(storage: Storage) -> set[str]:
+    """Return the fields that a condition in any version of any flag file names."""
+    fields: set[str] = set()
+    for name in storage.list("contracts"):
+        with suppress(ContractError, FileNotFoundError, UnicodeError):  # reported where the version is in use
+            text = storage.read(name).decode()
+            if "where" in text:
+                fields |= load_contract(text, name).named_fields
+    return fields

@@ -38,6 +38,7 @@ SCHEMAS: Final = {
     ),
     "records": pa.schema([utf8(EVENT).field(each.name) for each in fields(AuditedEvent)]),
     "unit_records": pa.schema([utf8(EVENT).field(name) for name in UNIT_EVENTS.names if name in EVENT.names]),
+    "named_fields": pa.schema({"name": _TEXT}),
     "read": pa.schema(_RECORD | {"has_other_form": pa.bool_()}),
     "letters": pa.schema(_RECORD),
 }

@@ -149,9 +149,11 @@ SELECT
     "offset",
     row(
         unit_id, kind, event, event_time, event_id, guardrail, severity, confirmed, record_time,
-        list_sort(map_entries("values")), list_sort(map_entries(attributes))
+        list_sort(map_entries("values")),
+        -- Whether such an event kept a text depends on the flag files at that moment, which the lake does not record.
+        list_sort(list_filter(coalesce(map_entries(attributes), []), lambda entry: NOT list_contains(names, entry.key)))
     ) AS content
-FROM query_table(events);
+FROM query_table(events), (SELECT coalesce(list(name), []) AS names FROM named_fields);
 
 CREATE VIEW check_unit_events AS
 WITH sent AS (

@@ -132,9 +132,10 @@ def _decoded(event: AuditedEvent) -> TableRow:
 
 def _kept_attributes(event: AuditedEvent, contract: Contract) -> dict[str, str]:
     attributes = event.attributes or {}
-    return {
-        name: text for name, text in attributes.items() if contract.attributes is None or name in contract.attributes
-    }
+    if contract.attributes is None:
+        return dict(attributes)
+    kept = {*contract.attributes, *(contract.named_fields if event.kind != "exposure" else ())}
+    return {name: text for name, text in attributes.items() if name in kept}
 
 
 def _state_at(instant: int, contract: Contract) -> str | None:
@@ -178,7 +179,9 @@ def _metrics(outcomes: Sequence[AuditedEvent], opener: AuditedEvent, contract: C
             for event in outcomes
             if event.event == metric.event
             and event.event_time < opener.event_time + metric.window_us
+            and (not metric.after_us or event.event_time >= opener.event_time + metric.after_us)
             and (metric.field is None or metric.field in event.values)
+            and all(condition.holds(event.attributes or {}, event.values) for condition in metric.where)
         ]
         if events:
             metrics[metric.name] = _aggregate(metric, events)

@@ -8,6 +8,7 @@ from operator import attrgetter
 from statistics import median
 from typing import Final
 
+from contracts.conditions import OF_GUARDRAILS, Condition
 from contracts.flags import Metric
 from contracts.lookalikes import most_alike
 from contracts.times import format_time
@@ -35,13 +36,16 @@ def check_metrics(flag: FlagSample) -> Iterator[Result]:
         if metric.table:
             continue
         events = _events_for(metric, flag)
-        problem = _names_flag(metric, flag) or _ignored(metric, events) or _problem(metric, events, flag)
+        problem = _names_flag(metric, flag) or _unmet(metric, events)
+        events = [event for event in events if event.name != metric.event or _meets(metric, event)]
+        problem = problem or _ignored(metric, events) or _problem(metric, events, flag)
         values = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
         if not problem and values:
             problem = _odd_values(metric, values, delays)
         elif not problem:
             has = f" has {metric.field}" if metric.field else ""
             is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None
+            is_rare |= bool(metric.where)
             if age >= metric.window_us and not is_rare:
                 problem = f"no {metric.event}{has}"
             else:
@@ -68,6 +72,31 @@ def _names_flag(metric: Metric, flag: FlagSample) -> str | None:
     if not any(event.name == metric.event for event in flag.with_flag(metric)):
         return None
     return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without one"
+
+
+def _conditions(metric: Metric) -> list[Condition]:
+    """Return a metric's conditions on fields of the service's own."""
+    return [each for each in metric.where if metric.reads != "guardrail" or each.field not in OF_GUARDRAILS]
+
+
+def _meets(metric: Metric, event: SampledEvent) -> bool:
+    return all(condition.holds(event.attributes, event.values) for condition in _conditions(metric))
+
+
+def _unmet(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
+    """Return that `where` names a field that no event has, or a value that they spell otherwise."""
+    named = [event for event in events if event.name == metric.event]
+    for condition in _conditions(metric) if len(named) >= LEAST_RECORDS else ():
+        field = condition.field
+        texts = {event.attributes[field] for event in named if field in event.attributes}
+        if not texts and not any(field in event.values for event in named):
+            others = {name for event in named for name in (*event.values, *(odd.name for odd in event.odd))}
+            alike = most_alike(field, others)
+            return f"no {metric.event} has {field}, which where names{f'; did you mean {alike}?' if alike else ''}"
+        for wanted in sorted({*condition.texts} - texts):
+            if alike := most_alike(wanted, texts - {*condition.texts}):
+                return f"{field} is never {wanted}, as where has it; did you mean {alike}?"
+    return None
 
 
 def _ignored(metric: Metric, events: Sequence[SampledEvent]) -> str | None:

@@ -188,7 +188,8 @@ def check_fields(sample: TopicsSample) -> Iterator[Result]:
         yield Finding("ignored_fields", "Workers ignore fields that should count.", details)
     if others:
         more = f" and {len(others) - _SHOWN} more" if len(others) > _SHOWN else ""
-        yield Fine(f"fields of your own are accepted and ignored: {', '.join(others[:_SHOWN])}{more}")
+        listed = ", ".join(others[:_SHOWN]) + more
+        yield Fine(f"fields of your own are accepted, and ignored until a metric's where names them: {listed}")
 
 
 def _absent(topic: SampledTopic) -> set[str]:

@@ -35,7 +35,8 @@ _BEGINNING: Final = 20
 
 _COPIED: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
 _UNREAD: Final = ["value", "key", "headers"]  # columns that would take most of the memory
-_CELLS: Final = ("flag_key", "unit_id", "variation", "fallback_used", "failed", "event_id", "checksum", "values")
+_CELLS: Final = ("flag_key", "unit_id", "variation", "fallback_used", "failed", "event_id", "checksum")
+_MAPS: Final = ("values", "attributes")
 
 
 class SampledEvent(NamedTuple):
@@ -56,6 +57,7 @@ class SampledEvent(NamedTuple):
     event_id: str | None
     checksum: int
     values: Mapping[str, float]
+    attributes: Mapping[str, str]
     is_duplicate: bool = False  # these three as in `pipeline.join.preview`
     is_mismatched: bool = False
     crosses: bool = False
@@ -310,11 +312,11 @@ def _events(
 ) -> Iterator[SampledEvent]:
     """Yield the events in the rows; `records` and their odd fields by offset."""
     name = "guardrail" if topic.kind == "guardrail" else "event"
-    columns = [rows["offset"], rows["event_time"].cast("int64"), *(rows[each] for each in (name, *_CELLS))]
-    for offset, *cells, values in zip(*(column.to_pylist() for column in columns), strict=True):
+    columns = [rows["offset"], rows["event_time"].cast("int64"), *(rows[each] for each in (name, *_CELLS, *_MAPS))]
+    for offset, *cells, values, attributes in zip(*(column.to_pylist() for column in columns), strict=True):
         place, record = f"{topic.name}/{partition}/{offset}", records[offset]
         about = place, partition, record.key, record.timestamp * 1_000, odd.get(offset, ())
-        yield SampledEvent(*(*about, *cells, dict(values or ())))
+        yield SampledEvent(*(*about, *cells, dict(values or ()), dict(attributes or ())))
 
 
 def _refused(topic: SampledTopic, partition: int, refusal: Refusal, book: ContractBook) -> SampledRefusal:

@@ -25,7 +25,7 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.records import Headers, Record, unframed
 from contracts.times import EARLIEST, LATEST, UNSET, parse_times
-from contracts.wire_forms import OddField, unix_time
+from contracts.wire_forms import OddField, OddText, unix_time
 from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
 from pipeline.decode.event_batch import EventRows, NameCombinations, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
@@ -107,6 +107,9 @@ class Decoder:
         combinations = names.numbers(structs)
         if names.without_contract:
             wrong |= np.isin(combinations, names.without_contract)
+        if kind != "exposure" and any(names.named_fields):
+            for row, fields in odd.items():
+                odd[row] = _keep_texts(structs[row], fields, names.named_fields[combinations[row]])
         rows = EventRows(records, headers, values, structs, combinations, event_times, record_times)
         refusals: tuple[Refusal, ...] = ()
         if wrong.any():
@@ -247,6 +250,17 @@ def _stated_times(stamps: Sequence[str | int | None]) -> npt.NDArray[np.int64]:
         text = cast("str", stamps[row])
         times[row] = _NO_TIME if text in UNSET else unix_time(text) or 0
     return times
+
+
+def _keep_texts(event: Struct, odd: Sequence[OddField], named: frozenset[str]) -> tuple[OddField, ...]:
+    """Add the texts of the named fields to an event's attributes; return the fields that are still ignored."""
+    ignored = []
+    for field in odd:
+        if field.name in named and isinstance(field, OddText):
+            event.attributes = {**(event.attributes or {}), field.name: field.text}
+        else:
+            ignored.append(field)
+    return tuple(ignored)
 
 
 def _filled(event: Struct, envelope: Opened) -> Struct:

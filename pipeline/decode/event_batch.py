@@ -17,7 +17,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.columns import EVENT, TIMESTAMP, Kind
-from contracts.flags import ContractBook
+from contracts.flags import Contract, ContractBook
 from contracts.records import Headers, Record
 from pipeline.decode.envelopes import Broken
 from pipeline.decode.fast_reader import FastReader, Struct
@@ -86,6 +86,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         self._arrays.clear()
         flag_key, experiment_key, variation, event, *others = combination
         version = ""
+        contracts: Iterable[Contract] = self._book
         try:
             assigned = assignment(self._book, flag_key, experiment_key, variation)
         except Broken:
@@ -96,6 +97,8 @@ class NameCombinations(dict[tuple[Any, ...], int]):
             else:
                 contract, variation = assigned
                 flag_key, version = contract.flag_key, contract.version
+                contracts = [contract]
+        self.named_fields.append(frozenset().union(*(contract.named_fields for contract in contracts)))
         texts = (flag_key or "", variation or "", event, version, *others)
         for codes, words, text in zip(self._codes, self._words, texts, strict=True):
             codes.append(-1 if text is None else words.setdefault(text, len(words)))
@@ -107,6 +110,8 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         """Numbers of combinations that no contract has."""
         self.without_flag: list[int] = []
         """Numbers of combinations in events that name their unit alone."""
+        self.named_fields: list[frozenset[str]] = []
+        """By number: the fields whose texts such events keep."""
         self._codes: list[list[int]] = [[] for _ in self.columns]
         self._words: list[dict[str, int]] = [{} for _ in self.columns]
         # the same as arrays, until there is a new combination

@@ -151,10 +151,11 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
         fact_of_event, is_mismatched, values = fact[fates.window[mine]], fates.is_mismatched[mine], rows["values"]
         facts.add(rows, fact_of_event, events.rank[mine], is_mismatched)
         values = values.combine_chunks()
+        is_result = Coded.of(rows["kind"]).where("exposure".__ne__)
         others = {
             "fact_variation": variation.at(fact_of_event).texts(),
             "window_start": pa.array(start[fact_of_event], TIMESTAMP),
-            "attributes": kept_attributes(events.contract.at(mine), rows["attributes"]),
+            "attributes": kept_attributes(events.contract.at(mine), rows["attributes"], is_result),
             "mismatched": pa.array(is_mismatched),
             "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),  # none instead of null
         }

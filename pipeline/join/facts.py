@@ -148,11 +148,13 @@ def _is_excluded(contract: Coded, segments: pa.ListArray) -> Booleans:
     return is_excluded
 
 
-def kept_attributes(contract: Coded, attributes: pa.ChunkedArray) -> pa.MapArray:
-    """Return the attributes that the contracts keep."""
+def kept_attributes(contract: Coded, attributes: pa.ChunkedArray, is_result: Booleans | None = None) -> pa.MapArray:
+    """Return the attributes that the contracts keep. Outcomes and guardrails, `is_result`, also keep named fields."""
     keys, values, row = entries(attributes)
     named = contract.at(row).paired(Coded.of(keys))
     keep = named.where(lambda contract, key: contract.attributes is None or key in contract.attributes)
+    if is_result is not None:
+        keep |= is_result[row] & named.where(lambda contract, key: key in contract.named_fields)
     kept_keys = keys.filter(pa.array(keep))
     kept_values = values.filter(pa.array(keep))
     return pa.MapArray.from_arrays(offsets(row[keep], len(attributes)), kept_keys, kept_values)

@@ -16,10 +16,11 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.aggregates import Aggregate
+from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
-from sinks.formats.arrays import Coded, Integers, entries, is_shared, offsets, times
+from sinks.formats.arrays import Coded, Integers, entries, is_shared, meet, offsets, times
 
-OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values"]
+OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The columns that metrics need of outcomes."""
 
 Numbers = npt.NDArray[np.float64]
@@ -48,6 +49,8 @@ class _Reader(NamedTuple):
     position: int
     """Among the metrics of its contract."""
     window_us: int
+    after_us: int = 0
+    where: tuple[Condition, ...] = ()
 
 
 _NO_READER: Final = _Reader(position=0, window_us=-(2**62))  # no outcome is within its window
@@ -86,7 +89,14 @@ class FactMetrics:
             lengths = np.array([reader.window_us for reader in readers], np.int64)
 
             # A fact's window is that of its longest metric, so shorter ones skip the later outcomes.
-            counted = np.flatnonzero(since_start < lengths[source.codes])
+            counts = since_start < lengths[source.codes]
+            for number, reader in enumerate(readers):
+                if reader.after_us or reader.where:
+                    is_wanted = meet(reader.where, outcomes)[fields.outcome]
+                    is_wanted &= (since_start >= reader.after_us) | (reader.after_us == 0)
+                    counts &= is_wanted | (source.codes != number)
+
+            counted = np.flatnonzero(counts)
             outcome = fields.outcome[counted]
             cell = self._cells.number(window[outcome], positions[source.codes[counted]])
             self._readings.append(_Readings(cell, fields.value[counted]))
@@ -152,7 +162,7 @@ class _Cells:
     def readers(self, contract: Contract, event: str, field: str | None) -> Sequence[_Reader]:
         """Return the metrics of a contract that read a field of an event."""
         return [
-            _Reader(position, metric.window_us)
+            _Reader(position, metric.window_us, metric.after_us, metric.where)
             for position, metric in enumerate(self._metrics_of[contract])
             if metric.event == event and metric.field == field
         ]

@@ -127,6 +127,9 @@ def _read_delivered(population: Population, metric: Metric, since: int, until: i
 def _join_problem(metric: Metric, cohort: Cohort, delivered: _Delivered) -> str | None:
     """Say that a source has rows, of which none belongs to a unit."""
     whose = metric.unit or "unit"
+    if metric.table and metric.table.traces_of:
+        path, column = metric.table.path, metric.table.unit
+        return f"no row of {path} has the traceId of an exposure in its column {column!r}"
     if metric.table:
         path, column = metric.table.path, metric.table.unit
         example = f"; its column {column!r} has {delivered.example!r}, for example" if delivered.example else ""

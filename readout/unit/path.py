@@ -10,7 +10,7 @@ import duckdb
 import msgspec
 
 from contracts.errors import UnknownUnit
-from contracts.flags import ALLOWED_EARLINESS, Metric
+from contracts.flags import Metric
 from contracts.placement import murmur2_partition
 from contracts.times import format_time, to_datetime
 from readout.observed import ordered
@@ -142,9 +142,21 @@ def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
         metric.unit is None
         and row["is_counted"]
         and (row["kind"], named) == (metric.reads, metric.event)
-        and -_span(ALLOWED_EARLINESS) <= row["time"] - entered_at < _span(metric.window_us)
+        and _span(metric.least_age) <= row["time"] - entered_at < _span(metric.window_us)
         and (metric.field is None or metric.field in (row["values"] or {}))
+        and all(condition.holds(*_fields_of(row)) for condition in metric.where)
     )
+
+
+def _fields_of(row: Row) -> tuple[dict[str, str], dict[str, float]]:
+    """Return the texts and the numbers of a record that a condition may name."""
+    texts = dict(row["attributes"] or {})
+    numbers = dict(row["values"] or {})
+    if row["severity"] is not None:
+        texts["severity"] = row["severity"]
+    if row["confirmed"] is not None:
+        numbers["confirmed"] = float(row["confirmed"])
+    return texts, numbers
 
 
 def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:

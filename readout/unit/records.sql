@@ -3,13 +3,14 @@ WITH found AS (
     SELECT
         'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
         fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile,
-        fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum
+        fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum, attributes
     FROM events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'open' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
-        model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum
+        model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum,
+        attributes
     FROM open_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
@@ -19,13 +20,13 @@ WITH found AS (
         coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
         TRY(json_extract_string(value, '$.traceId')) AS trace_id,
         kind, "values", model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed,
-        event_id, checksum
+        event_id, checksum, attributes
     FROM unjoined
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
-        confirmed, row_number() OVER (PARTITION BY $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy,
+        confirmed, attributes, row_number() OVER (PARTITION BY $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy,
         (hash(unit_id, $unit_event_key) >> 33)::INTEGER AS flagless_checksum
     FROM unit_events
     WHERE unit_id = $unit

@@ -1,6 +1,6 @@
 """Columns of Arrow tables as arrays of numbers, with which the join and the rollback rules compute."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import reduce
 from itertools import compress
@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import plain_type
+from contracts.conditions import Condition
 
 Integers = npt.NDArray[np.int64]
 Booleans = npt.NDArray[np.bool_]
@@ -96,6 +97,20 @@ def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
     lists = array.cast(pa.list_(pa.struct([("key", array.type.key_type), ("value", array.type.item_type)])))
     keys, values = lists.flatten().flatten()
     return keys, values, pc.list_parent_indices(lists).to_numpy()
+
+
+def meet(conditions: Iterable[Condition], events: pa.Table) -> Booleans:
+    """Return which outcomes meet all conditions, by their `values` and `attributes`."""
+    is_met = np.ones(len(events), np.bool_)
+    for condition in conditions:
+        holds = np.zeros(len(events), np.bool_)
+        for column, wanted in (("attributes", condition.texts), ("values", condition.numbers)):  # a number prevails
+            names, values, row = entries(events[column])
+            is_field = Coded.of(names).where(condition.field.__eq__)
+            is_wanted = pc.is_in(values.filter(pa.array(is_field)), pa.array(wanted, values.type))
+            holds[row[is_field]] = np.array(is_wanted, np.bool_)
+        is_met &= holds
+    return is_met
 
 
 def offsets(row: Integers, rows: int) -> pa.Array:

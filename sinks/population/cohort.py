@@ -221,7 +221,7 @@ def is_awaited(metric: Metric) -> bool:
 
 def _time_to_settle(metric: Metric) -> int:
     """Return how long after its entry a unit's value so far can be compared, in µs."""
-    return min(metric.window_us, DAY if is_awaited(metric) else HOUR)
+    return min(metric.window_us, metric.after_us + (DAY if is_awaited(metric) else HOUR))
 
 
 def _divide(numerator: Values, denominator: Values) -> Values:

@@ -107,7 +107,7 @@ class Horizon:
     def known_since(self, metric: Metric, history: History) -> int:
         """Return from when on units can have a metric: their events are still there, or their facts hold it."""
         if metric.table:
-            return 0
+            return self.events_since if metric.table.traces_of else 0
         if metric.per_call or metric.unit or (metric.reads, metric.event) in self.by_unit:
             return self.events_since
 

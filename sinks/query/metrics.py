@@ -6,6 +6,7 @@ from typing import Final, assert_never
 
 from contracts.aggregates import Aggregate, traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
+from sinks.query.conditions import in_entries, in_map, meets
 from sinks.warehouse.views import relation
 
 EventName = tuple[str, str]
@@ -32,6 +33,10 @@ class Column:
     def aggregate(self) -> str:
         """The SQL aggregate of a unit's readings. A reading of a `count` is 1, or the count that a fact holds."""
         return aggregated("sum" if self.metric.aggregate == "count" else self.metric.aggregate, self.name, "checksum")
+
+    def meets(self, *, has_maps: bool) -> str:
+        """Return the SQL for whether an event meets the metric's conditions, in a view with maps or with entries."""
+        return meets(self.metric, in_map if has_maps else in_entries)
 
     @property
     def counted(self) -> str:
@@ -142,7 +147,7 @@ def is_same_question(one: Metric, other: Metric) -> bool:
     """Return whether two metrics have the same value for the same events."""
     return all(
         getattr(one, name) == getattr(other, name)
-        for name in ("name", "event", "field", "aggregate", "window_us", "reads", "unit", "table")
+        for name in ("name", "event", "field", "aggregate", "window_us", "reads", "unit", "table", "where", "after_us")
     )
 
 

@@ -10,7 +10,7 @@ they count, and `readings` lists them with their values. metrics.py defines `sou
 
 {# Whether a reading is in a metric's window. `age` is its time since the unit's entry, in µs. #}
 {% macro in_window(column) -%}
-age BETWEEN -{{ EARLINESS }} AND {{ column.metric.window_us - 1 }}
+age BETWEEN {{ column.metric.least_age }} AND {{ column.metric.window_us - 1 }}
 {%- endmacro %}
 
 {# What a row adds to a metric, given the value of the metric's field; NaN if the row lacks the field. #}
@@ -25,6 +25,26 @@ coalesce({{ value }}, 'NaN')
 {%- endmacro %}
 
 {#
+What an event adds to a metric; NULL if the metric does not read it. One that fails the metric's conditions adds 0 to a
+count, since it shows that its source is delivering. One that lacks their fields is unknown: NaN.
+#}
+{% macro event_reading(column, has_maps) -%}
+{% set field = (column.metric.field or "") | literal %}
+{% set value = reading(column, '"values"[' ~ field ~ "]" if has_maps else 'source.value_of("values", ' ~ field ~ ")") %}
+CASE WHEN {{ is_read(column) }} THEN
+{% if column.metric.where %}
+    CASE {{ column.meets(has_maps=has_maps) }}
+        WHEN true THEN {{ value }}
+        WHEN false THEN {{ 0 if column.metric.aggregate in ("count", "happened") else "NULL" }}
+        ELSE 'NaN'::DOUBLE
+    END
+{% else %}
+    {{ value }}
+{% endif %}
+END
+{%- endmacro %}
+
+{#
 A query in which a row is an event, or a row of a table, with its `reading` for each metric of a source that reads it.
 
 `named` is the variation that it names, if any. Rows of a unit with the same `copy` are one event, and the one with the
@@ -36,7 +56,7 @@ SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, hash('{{ source.name }}', row_number() OVER ()) AS copy,
     0::BIGINT AS arrival, (hash(unit_id, event_time, value) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
-    , {{ reading(column, "value") }} AS {{ column.name }}
+    , {{ reading(column, "value") if column.metric.field else "value" }} AS {{ column.name }}
     {% endfor %}
 FROM {{ source.table }}
 {% else %}
@@ -44,7 +64,7 @@ SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, {{ UNIT_EVENT_KEY }} AS copy,
     (generation::BIGINT << 48) + "offset" AS arrival, (hash(unit_id, copy) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
-    , CASE WHEN {{ is_read(column) }} THEN {{ reading(column, '"values"[' ~ (column.metric.field or "") | literal ~ "]") }} END AS {{ column.name }}
+    , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
     {% endfor %}
 {{ flagless_events(source) }}
 {% endif %}
@@ -52,7 +72,7 @@ SELECT
 UNION ALL
 SELECT unit_id, variation, kind = 'outcome', event_time, copy, epoch_us(event_time), coalesce(checksum, (copy >> 33)::INTEGER)
     {% for column in source.columns %}
-    , CASE WHEN {{ is_read(column) }} THEN {{ reading(column, 'source.value_of("values", ' ~ (column.metric.field or "") | literal ~ ")") }} END
+    , {{ event_reading(column, has_maps=false) }}
     {% endfor %}
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' AND dated_at >= {{ since }}

@@ -109,7 +109,7 @@ WITH recorded AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
-    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation, checksum
+    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation, checksum, attributes
 FROM recorded;
 
 -- A row is a valid event that belongs to no fact and repeats none of its window. Formats 1 and 2 did not decode these.
@@ -142,7 +142,8 @@ every_record AS (
     ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
 )
 SELECT
-    flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, attributes, segments, assignment_unit,
+    flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
+    assignment_unit, trace_id,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
     window_start, dated_at,
     CASE

@@ -10,14 +10,29 @@ import pyarrow as pa
 from contracts.errors import UnreadableTable
 from contracts.flags import Metric
 from sinks.query.lazy import Lazy
+from sinks.query.sql_text import literal
 from sinks.warehouse.rows import ROWS, rows_of
 
 _UNREAD = pa.schema([("relation", pa.string()), ("problem", pa.string())])
 
+_TRACED = """
+    CREATE VIEW {name} AS
+    WITH traces AS (
+        -- A row is a trace with its first call. A request may have several, as when it is retried.
+        SELECT trace_id, arg_min(unit_id, (event_time, unit_id)) AS unit_id, min(event_time) AS event_time
+        FROM source.records
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND trace_id IS NOT NULL
+        GROUP BY trace_id
+    )
+    SELECT traces.unit_id, traces.event_time, scores.value
+    FROM {name}_by_trace AS scores
+    JOIN traces ON traces.trace_id = scores.unit_id
+"""
+
 
 def relation(metric: Metric) -> str:
     """Return the name of the relation that has the rows of a metric's table."""
-    return "source.table_" + hashlib.sha256(repr((metric.table, metric.field)).encode()).hexdigest()[:16]
+    return "source.table_" + hashlib.sha256(repr((metric.table, metric.field, metric.where)).encode()).hexdigest()[:16]
 
 
 def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterable[Metric]) -> None:
@@ -29,7 +44,7 @@ def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterab
 
     def read(name: str, metric: Metric) -> Iterator[pa.RecordBatch]:
         try:
-            yield from rows_of(metric.table, metric.field, lake) if metric.table else ()
+            yield from rows_of(metric.table, metric.field, lake, metric.where) if metric.table else ()
         except UnreadableTable as error:
             unreadable[name] = str(error)
 
@@ -38,7 +53,12 @@ def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterab
 
     connection.execute("USE source")
     for name, metric in {relation(metric): metric for metric in metrics}.items():
-        connection.from_arrow(Lazy(ROWS, partial(read, name, metric))).create_view(name.removeprefix("source."))
+        rows = connection.from_arrow(Lazy(ROWS, partial(read, name, metric)))
+        if metric.table and metric.table.traces_of:
+            rows.create_view(f"{name.removeprefix('source.')}_by_trace")
+            connection.execute(_TRACED.format(name=name, flag_key=literal(metric.table.traces_of)))
+        else:
+            rows.create_view(name.removeprefix("source."))
     connection.from_arrow(Lazy(_UNREAD, unread)).create_view("unread")
     connection.execute("USE memory.main")
 

@@ -44,6 +44,9 @@ experiment:
     cost_least: {{event: asked, field: cost, kind: mean, aggregate: min, window: {short}, goal: decrease}}
     cost_most: {{event: done, field: cost, kind: mean, aggregate: max, window: {short}, goal: decrease}}
     asked: {{event: asked, kind: proportion, aggregate: happened, window: {short}, goal: decrease}}
+    solved_later: {{event: done, field: solved, kind: mean, aggregate: sum, after: 1h, window: {long}, goal: increase}}
+    open: {{event: done, where: {{status: open}}, kind: mean, aggregate: count, window: {long}, goal: decrease}}
+    good: {{event: done, field: cost, where: {{solved: 1}}, kind: mean, aggregate: max, window: 1h, goal: decrease}}
     turns: {{event: asked, kind: mean, aggregate: count, window: {long}, goal: decrease}}
   primaryMetric: solved
 """

@@ -217,6 +217,7 @@ def _event(choices: Choices, unit: str, variations: int, contracts: Sequence[Con
         numbers = (None, 0.0, 1.0, 0.25, 2.5)  # sums of these are exact in any order
         values = {"solved": choices.pick(numbers), "cost": choices.pick(numbers)}
         body |= {"values": {name: number for name, number in values.items() if number is not None}}
+        body |= {"attributes": choices.pick((None, None, {"status": "open"}, {"status": "shut", "plan": "pro"}))}
     else:
         body |= {
             "guardrail": choices.pick(("unsafe_answer", "complaint")),

@@ -24,8 +24,9 @@ SEEDS = range(*map(int, os.environ.get("THRESHOLD_SEEDS", "0,3").split(",")))
 EVENTS = 90
 
 _COST = "    cost: {event: done, field: cost, kind: mean, aggregate: sum, window: 3h, goal: decrease}\n"
+_OPEN = "    open: {event: done, where: {status: open}, kind: mean, aggregate: count, window: 3h, goal: decrease}\n"
 CONTRACTS = (
-    contract(FLAG.replace("24h", "12h") + _COST),
+    contract(FLAG.replace("24h", "12h") + _COST + _OPEN),
     contract(FLAG.replace("key: route", "key: other").replace("24h", "2h")),
 )
 

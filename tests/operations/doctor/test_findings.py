@@ -360,3 +360,19 @@ def test_every_finding_is_planted_here() -> None:
 def test_model_names_are_compared_as_workers_do(model: str, expected: list[str]) -> None:
     fault = to("exposure", lambda sent: sent.with_body(modelRoute=model), "candidate")
     assert sorted(found(map(fault, healthy()))) == expected
+
+
+@pytest.mark.parametrize(
+    ("where", "hint"),
+    [
+        ("{status: escalated}", None),
+        ("{status: Escalated}", "status is never Escalated, as where has it; did you mean escalated?"),
+        ("{staus: escalated}", "has staus, which where names; did you mean status?"),
+    ],
+)
+def test_a_condition_that_no_event_can_meet_is_reported(where, hint) -> None:
+    metric = f"    escalated: {{event: support_conversation_outcome, where: {where}, kind: mean, aggregate: count"
+    text = CONTRACT.text.replace("  primaryMetric", f"{metric}, window: 1h, goal: decrease}}\n  primaryMetric")
+    sent = map(to("outcome", lambda sent: sent.with_body(status="escalated")), healthy())
+    findings = examined(topics_of(sent), [load_contract(text, "route.yaml")]).findings
+    assert [hint in str(finding.details) for finding in findings] == ([True] if hint else [])
