@@ -130,7 +130,7 @@ def _rule(detector: Detector[Any], history: History) -> Json:
     worst = min if scale.worse == "below" else max
     curves: list[Json] = []
     for watch in watches:
-        is_enough = watch.numbers.get("units", scale.units) >= scale.units
+        is_enough = watch.curve is not None or watch.numbers.get("units", scale.units) >= scale.units
         points = _points(watch.until, np.where(is_enough, detector.measured(watch), np.nan), worst)
         curves.append({"variation": watch.variation, "segment": watch.segment, "points": points})
     reached = [

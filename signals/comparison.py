@@ -41,9 +41,9 @@ _CAPPED: Final = 0.01
 _RECOVERED: Final = -3.0
 """The z-score which shows that the latest units are within the margin."""
 
-_CHARTED: Final = 4 * HOUR
+_CHARTED: Final = 1_000
 _FEWEST_CHARTED: Final = 30
-"""A point of a chart has the units of that time, and needs so many in each variation."""
+"""A point of a chart has the candidate's latest units, and needs so many in each variation."""
 
 _UNITS: Final = """\
 WITH entries AS (
@@ -56,12 +56,14 @@ WITH entries AS (
   SELECT unit_id, event_time, {reading} AS value FROM all_events WHERE flag_key = {flag} AND {is_read}
   UNION
   SELECT unit_id, event_time, {reading} FROM unit_events WHERE {is_read}
-), units AS (  -- a unit that returned counts once here, and once a day in the rule
-  SELECT variation, entries.unit_id, {value} AS value
+), so_far AS (  -- a unit that returned counts once here, and once a day in the rule
+  SELECT variation, entries.unit_id, {aggregate} AS value
   FROM entries LEFT JOIN readings ON readings.unit_id = entries.unit_id AND value IS NOT NULL
     AND event_time >= entered - INTERVAL {earliness} SECOND AND {is_in_window} AND event_time < '{until}'
   GROUP BY variation, entries.unit_id
-  HAVING {value} IS NOT NULL
+), units AS (
+  FROM (SELECT variation, unit_id, {value} AS value FROM so_far)
+  WHERE value IS NOT NULL
 )"""
 
 
@@ -230,13 +232,13 @@ class Comparison(Detector[ComparisonRule]):
         span = length_of(signal.time - signal.evidence.since)
         return (
             f"{self.rule.metric} was {value} for {units} in {span}, and {control} for {self.contract.control}; "
-            f"it may be {allowed} worse"
+            f"the margin is {allowed}"
         )
 
     def scale(self) -> Scale:
         absolute: Final = "points" if self.metric.kind == "proportion" else "loss"
         return Scale(
-            title=f"How much worse {self.rule.metric} is than in control, over {length_of(_CHARTED)}",
+            title=f"How much worse {self.rule.metric} is than in control, last {_CHARTED:,} units",
             measure="relative" if self.rule.worse_by.is_relative else absolute,
             limit=self.bound,
             units=1,
@@ -250,11 +252,12 @@ class Comparison(Detector[ComparisonRule]):
 
     def affected(self, signal: Signal) -> tuple[str, str]:
         metric = self.metric
-        value = as_counted(metric, aggregated(metric.aggregate, "readings.value"))
+        value = as_counted(metric, "value")
         units = _UNITS.format(
             flag=literal(signal.flag_key),
             is_read=is_read_sql(metric),
             reading=reading_sql(metric),
+            aggregate=aggregated(metric.aggregate, "readings.value"),
             value=value if metric.missing is None else f"coalesce({value}, {metric.missing})",
             earliness=ALLOWED_EARLINESS // 1_000_000,
             is_in_window=is_in_window_sql(metric, "entered"),
@@ -324,7 +327,7 @@ class _Contest:
             own, control = values[counts & is_candidate], values[counts & ~is_candidate]
             return len(own), detector.figure(own), len(control), detector.figure(control)
 
-        units, value, control_units, control = figures(at - entries.wait - _CHARTED)
+        units, value, control_units, control = figures(time[is_candidate][-_CHARTED:].min(initial=at))
         loss = detector.loss(control, value) if min(units, control_units) >= _FEWEST_CHARTED else math.nan
         return evidence, onset, *figures(onset), loss, starts[is_recovered].max(initial=0)
 

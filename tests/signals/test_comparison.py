@@ -167,7 +167,7 @@ def test_workers_backtest_and_query_see_outcomes_without_a_flag(tmp_path):
     workers.serve(12.5, 200, 60)
     [signal] = workers.evaluate(13)
     assert signal.summary == (
-        "resolved was 20.0% for 200 units of candidate in 30 minutes, and 50.0% for control; it may be 3 points worse"
+        "resolved was 20.0% for 200 units of candidate in 30 minutes, and 50.0% for control; the margin is 3 points"
     )
     assert workers.evaluate(13.1) == []
 
