@@ -1,6 +1,6 @@
 """Simulates rules that compare with control: how often they roll back wrongly, and how soon they find harm.
 
-`python -m benchmarks.comparison_alarms` prints the tables in benchmarks/README.md; takes about ten minutes.
+`python -m benchmarks.comparison_alarms` prints the tables in benchmarks/README.md; takes about 15 minutes.
 """
 
 import argparse
@@ -141,7 +141,7 @@ HARMLESS: Final = {
 
 def _main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--harmless", type=int, default=30, help="releases per kind and metric")
+    parser.add_argument("--harmless", type=int, default=20, help="releases per kind and metric")
     parser.add_argument("--harmful", type=int, default=21, help="releases per harm and metric")
     options = parser.parse_args()
     rng = np.random.default_rng(1)

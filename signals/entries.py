@@ -69,7 +69,7 @@ def may_wait(metric: Metric) -> bool:
 def entries_of(seen: Sightings, metric: Metric) -> Entries:
     """Return the entries of exposures, with the values of the readings that follow them."""
     seen = _in_order(seen)
-    starts = _entering_rows(seen, period_of(metric))
+    starts = _entering_rows(seen, metric)
     starts = starts[np.argsort(seen.time[starts], kind="stable")]
     entered = seen.at(starts)
     entry, read = _readings_by_entry(seen, starts, metric)
@@ -109,12 +109,21 @@ def _in_order(seen: Sightings) -> Sightings:
     return seen.at(order[is_first(seen.unit[order], time[order], value[order])])
 
 
-def _entering_rows(seen: Sightings, period: int) -> Integers:
-    """Return the row of each unit's first exposure in each period. Periods begin at another time for each unit."""
+def _entering_rows(seen: Sightings, metric: Metric) -> Integers:
+    """Return the row of each unit's first exposure in each period. Periods begin at another time for each unit.
+
+    An entry ends the window of the one before. So it is left out if the metric needs the rest of that window.
+    """
+    period = period_of(metric)
     rows = np.flatnonzero(np.isnan(seen.value))
     unit = seen.unit[rows]
     shift = (unit / HASHES * period).astype(np.int64)
-    return rows[is_first(unit, (seen.time[rows] + shift) // period)]
+    rows = rows[is_first(unit, (seen.time[rows] + shift) // period)]
+
+    if may_wait(metric) or metric.after_us:
+        is_after_window = np.diff(seen.time[rows], prepend=0) >= metric.window_us
+        return rows[is_first(seen.unit[rows]) | is_after_window]
+    return rows
 
 
 def _readings_by_entry(seen: Sightings, starts: Integers, metric: Metric) -> tuple[Integers, Sightings]:

@@ -69,7 +69,7 @@ class Routes:
         if unit_id := request.query.get("unit", "").strip():
             return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._trace_url)))
         rows = await self._rows()
-        page = overview_page(rows, datetime.now(UTC))
+        page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
         response = _aged(page, self._site.catalog)
         is_pending = any(row.status == "pending" for row in rows)
         response.headers["Refresh"] = _PENDING_RELOAD if is_pending else f"{FRESH_S:.0f}"

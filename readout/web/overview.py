@@ -85,6 +85,6 @@ def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagR
     return sorted((replace(row, signals=links.get(row.flag_key, ())) for row in rows), key=rank)
 
 
-def overview_page(rows: Sequence[FlagRow], now: datetime) -> str:
-    """Return the page of the rows."""
-    return render("overview.html", "./", rows=rows, now=now)
+def overview_page(rows: Sequence[FlagRow], now: datetime, letters_without_flag: int | None = None) -> str:
+    """Return the page of the rows, with the number of dead letters that belong to none of them."""
+    return render("overview.html", "./", rows=rows, now=now, letters_without_flag=letters_without_flag)

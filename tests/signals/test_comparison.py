@@ -117,6 +117,16 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
     np.testing.assert_equal(entries.values(everyone, 2 * DAY), [3, np.nan])
 
 
+def test_a_unit_that_returns_keeps_the_whole_window_of_a_retention_metric():
+    retention = "{event: done, kind: proportion, aggregate: happened, after: 1d, window: 7d, goal: increase}"
+    metric = load_contract(FLAG.replace("  rollbackWhen:", f"    back: {retention}"), "f").metric("back")
+    unit = rng().integers(0, 2**31, 100)
+    visits = [(0, EXPOSED), (MINUTE, 1.0), (5 * DAY, EXPOSED), (5 * DAY + MINUTE, 1.0)]
+    seen = [Sightings(np.full(100, time), unit, np.zeros(100, int), np.full(100, value)) for time, value in visits]
+    entries = entries_of(together(seen), metric)
+    assert entries.values(entries.between(0, 7 * DAY), 7 * DAY).tolist() == [1] * 100
+
+
 def test_only_units_that_were_assigned_at_random_are_compared():
     [detector] = detectors_of(contract_with("quality: {metric: resolved, worseBy: 0.03}"))
     segments = [None, ["paid_support_chat"], ["free"], ["paid_support_chat", "incident_accounts"], None]

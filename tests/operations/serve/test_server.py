@@ -188,6 +188,10 @@ def test_dead_letters_without_a_known_flag_are_counted_and_listed(tmp_path: Path
     lab.checkpoint(writer, close=False)
     with served(tmp_path) as address:
         until(lambda: json.loads(get(address + "api/overview").text)["dead_letters_without_flag"] == 7, 30, "the count")
+        assert 'href="dead-letters/">7 dead letters' in get(address).text
         every, own = (get(f"{address}dead-letters/{flag}").text for flag in ("", "route"))
-    assert all(text in every for text in ("8 dead letters", "not_json", "&lt;i&gt;typo", "unknown_flag: flagKey", "schema_violation: failed"))
+    assert all(
+        text in every
+        for text in ("8 dead letters", "not_json", "&lt;i&gt;typo", "unknown_flag: flagKey", "schema_violation: failed")
+    )
     assert all(text in own for text in ("1 dead letter<", "schema_violation: failed"))
