@@ -146,3 +146,21 @@ def test_a_backfill_without_events_has_evaluated_nothing() -> None:
     )
     assert [*evaluator.evaluate([CONTRACT])] == []
     assert (evaluator.read_through, evaluator.evaluated) == (None, {})
+
+
+def test_missing_telemetry_names_a_relay_that_is_behind() -> None:
+    contract = contract_with("telemetry_missing: {for: 10m}")
+    lake, now = Lake(traffic(minutes=40, units_a_minute=20), flag_key=contract.flag_key), START + 55 * MINUTE
+    for number in range(PARTITIONS):
+        lake.checkpoint(number, now)
+    evaluator = Evaluator(
+        lake.storage,
+        SignalStore(lake.storage),
+        topics=lambda: lake.topics(now),
+        clock=lambda: now,
+        out_of_orderness=0,
+        relay_backlog=lambda: 1_200,
+    )
+    [signal] = evaluator.evaluate([contract])
+    assert signal.evidence.numbers["relay_unread"] == 1_200
+    assert signal.summary.endswith("; the relay is behind by 1,200 records, see: evidence status")

@@ -64,3 +64,8 @@ def test_cancelled_calls_count_only_where_the_flag_file_says_so(option, fired):
     contract = contract_with(f"failures: {{failed: true, {option}{bound}}}\nfallbacks: {{{bound}}}")
     exposures = calls(contract, "support_model_b", "support_model_a", cancelled=True)
     assert [signal.rule for signal in signals_of(contract, exposures, 10)] == fired
+
+
+@pytest.mark.parametrize("contract", [CONTRACT, LISTED])
+def test_an_exposure_that_does_not_say_what_ran_is_no_fallback(contract):
+    assert signals_of(contract, calls(contract, "support_model_b", None), 10) == []
