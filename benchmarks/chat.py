@@ -1,0 +1,137 @@
+"""The events of a chat product that assigns by user, as JSON in any documented spelling. Its users return."""
+
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+import numpy as np
+
+from benchmarks.stream import HOUR, SHAPES, START, VARIATIONS, Stream
+from contracts.columns import Kind
+from contracts.times import format_time
+from operations.demo.traffic import Message
+
+FLAG: Final = """\
+flag:
+  key: chat
+  type: json
+  variations:
+    control: {modelRoute: a, promptVersion: p1, retrievalProfile: r1}
+    candidate: {modelRoute: b, promptVersion: p1, retrievalProfile: r1}
+  assignment: {unit: user_id}
+experiment:
+  key: chat_test
+  allocation: {control: 0.5, candidate: 0.5}
+  attributes: [plan]
+  metrics:
+    solved: {event: answer, field: solved, kind: proportion, aggregate: each, window: 7d, goal: increase}
+    cost: {event: answer, field: cost, kind: mean, aggregate: sum, window: 7d, goal: decrease}
+  primaryMetric: solved
+  rollbackWhen:
+    severe_quality_issue: {guardrails: [unsafe], confirmed: true}
+    telemetry_missing: {for: 10m}
+    fallback_guardrail: {above: 0.05, window: 15m, minimumUnits: 200}
+    quality: {metric: solved, worseBy: 0.03}
+"""
+
+NO_EVENTS: Final = Stream(SHAPES["plain"], 0, {"chat.yaml": FLAG})
+"""Gives `Testbed.prepare` the flag file."""
+
+DAY: Final = 24 * HOUR
+DAYS: Final = 14
+
+Event = dict[str, Any]
+
+
+def _snake_case(event: Event) -> Event:
+    return {re.sub("[A-Z]", lambda letter: f"_{letter[0].lower()}", name): value for name, value in event.items()}
+
+
+def _cloudevent(event: Event) -> Event:
+    return {"specversion": "1.0", "type": "chat", "source": "/chat", "id": "%(id)s", "data": event}
+
+
+SPELLINGS: Final[Mapping[str, Callable[[Event], Event]]] = {
+    "plain": lambda event: event,
+    "Unix milliseconds": lambda event: event | {"timestamp": "<%(ms)d>"},
+    "snake_case": _snake_case,
+    "a further text field": lambda event: event | {"service": "chat"},
+    "numbers as strings": lambda event: {name: _quoted(value) for name, value in event.items()},
+    "CloudEvents": _cloudevent,
+}
+"""Each changes the template of an event. A value in angle brackets is written without quotes."""
+
+_OWN: Final[Mapping[Kind, Event]] = {
+    "exposure": {
+        "event": "call",
+        "assignmentUnit": "user",
+        "modelRoute": "%(model)s",
+        "promptVersion": "p1",
+        "retrievalProfile": "r1",
+        "fallbackUsed": "<false>",
+        "attributes": {"plan": "%(plan)s"},
+    },
+    "outcome": {"event": "answer", "solved": "<%(solved)s>", "cost": "<%(cost).6f>", "latencyMs": "<%(latency)d>"},
+    "guardrail": {
+        "event": "review",
+        "guardrail": "unsafe",
+        "value": "<%(is_severe)s>",
+        "severity": "%(severity)s",
+        "confirmed": "<%(is_severe)s>",
+    },
+}
+
+
+def call(user: int, ms: int, chance: float, spelling: str = "plain") -> Iterator[Message]:
+    """Yield the exposure and the outcome of a call at a time in ms; `chance`, from 0 to 1, determines its values."""
+    values = _values(user, ms) | {
+        "model": "ab"[user % 2],
+        "plan": ("free", "team", "enterprise")[user // 2 % 3],
+        "solved": "true" if chance < 0.6 else "false",
+        "cost": chance * 1e3 % 1 / 50,
+        "latency": 500 + chance * 1e6 % 2_500,
+    }
+    for kind in ("exposure", "outcome"):
+        yield _message(kind, spelling, values)
+
+
+def guardrail(user: int, ms: int, severity: str) -> Message:
+    values = _values(user, ms) | {"severity": severity, "is_severe": json.dumps(severity == "severe")}
+    return _message("guardrail", "plain", values)
+
+
+def fortnight(users: int, spelling: str = "plain") -> Iterator[Message]:
+    """Yield 45 events per user: each is active on 40% of 14 days, with 1 to 7 calls a day."""
+    rng = np.random.default_rng(1)
+    for day in range(DAYS):
+        active = np.flatnonzero(rng.random(users) < 0.4)
+        callers = rng.permutation(np.repeat(active, rng.integers(1, 8, len(active))))
+        times = START + day * DAY + np.sort(rng.integers(0, DAY, len(callers)))
+        for user, ms, chance in zip(callers.tolist(), times.tolist(), rng.random(len(callers)).tolist(), strict=True):
+            yield from call(user, ms, chance, spelling)
+
+
+def _values(user: int, ms: int) -> dict[str, Any]:
+    unit = f"user_{user:08}"
+    return {"unit": unit, "variation": VARIATIONS[user % 2], "ms": ms, "time": format_time(ms * 1_000), "id": ms}
+
+
+def _message(kind: Kind, spelling: str, values: Mapping[str, Any]) -> Message:
+    return Message(kind, values["unit"].encode(), (_template(kind, spelling) % values).encode(), 0)
+
+
+@cache
+def _template(kind: Kind, spelling: str) -> str:
+    event = _OWN[kind] | {
+        "flagKey": "chat",
+        "unitId": "%(unit)s",
+        "variation": "%(variation)s",
+        "timestamp": "%(time)s",
+    }
+    return re.sub('"<|>"', "", json.dumps(SPELLINGS[spelling](event), separators=(",", ":")))
+
+
+def _quoted(value: object) -> object:
+    return value.strip("<>") if isinstance(value, str) else value
