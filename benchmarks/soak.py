@@ -44,7 +44,7 @@ AGEING_SINCE: Final = 76.0  # 3 windows, 2 latenesses and a margin: the first re
 TOLERANCE: Final = 1.2
 
 PARTITIONS: Final = 4
-FILES_LIMIT: Final = PARTITIONS * 40  # ten files in each of four size classes; see `merge_plan`
+FILES_LIMIT: Final = PARTITIONS * 100  # see `merge_plan`
 MANIFEST_LIMIT_KB: Final = PARTITIONS * 0.2 * (LISTED["files"] + LISTED["closes"])  # then entries move to archives
 
 Trend = Literal["flat", "bounded", "grows", "too short to tell"]

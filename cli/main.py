@@ -4,6 +4,7 @@ Each is a function or a `typer.Typer` in a module of its own, imported when the 
 takes 0.3 s, and would take 1.4 s if it imported them all.
 """
 
+import os
 import sys
 from importlib import import_module
 from importlib.metadata import version
@@ -14,6 +15,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli import former
 from cli.console import errors, print_any_character, say
+from operations.memory import without_collector
 
 
 class Listed(NamedTuple):
@@ -52,6 +54,7 @@ COMMANDS: Final = {
 
 def main() -> None:
     """Run the command line and exit; an error is one line on stderr that says what to do next."""
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing multiplies matrices; NumPy's threads take 0.2 s
     app = typer.Typer(cls=_Commands, add_completion=False, no_args_is_help=True)
     app.callback()(_evidence)
     print_any_character()
@@ -69,7 +72,8 @@ def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name f
     """Import a command and return it as typer runs it."""
     if name in former.COMMANDS:
         return typer.main.get_command(former.stand_in(name))
-    app = getattr(import_module(COMMANDS[name].module), COMMANDS[name].name)
+    with without_collector():
+        app = getattr(import_module(COMMANDS[name].module), COMMANDS[name].name)
     if not isinstance(app, typer.Typer):
         function = app
         app = typer.Typer(add_completion=False)

@@ -1,4 +1,4 @@
-"""Memory settings for commands that hold millions of rows."""
+"""Memory settings for commands that make millions of objects."""
 
 import gc
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def without_collector() -> Iterator[None]:
-    """Disable the garbage collector, which scans millions of rows without finding a cycle."""
+    """Disable the garbage collector, which would scan rows or imported modules again and again, and find nothing."""
     enabled = gc.isenabled()
     gc.disable()
     try:

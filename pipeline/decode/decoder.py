@@ -27,7 +27,7 @@ from contracts.records import Headers, Record, unframed
 from contracts.times import EARLIEST, LATEST, UNSET, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
 from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
-from pipeline.decode.event_batch import EventRows, NameCombinations, event_batch
+from pipeline.decode.event_batch import EventRows, NameCombinations, checksums_of, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.judge import APPENDED, RecordJudge, copied_time
 from pipeline.decode.spellings import Spellings
@@ -101,6 +101,7 @@ class Decoder:
         values = pa.array(texts, pa.binary())
         if isinstance(values, pa.ChunkedArray):
             raise MemoryError("more than 2 GiB of values in one call; decode fewer records at a time")  # noqa: TRY004
+        checksums = checksums_of(texts)
         structs, refused, odd = self._read(kind, records, self._events_in(texts, values, headers), now_us)
         record_times, event_times, wrong = self._times(records, headers, structs, now_us)
         names = self._names[kind]
@@ -110,7 +111,7 @@ class Decoder:
         if kind != "exposure" and any(names.named_fields):
             for row, fields in odd.items():
                 odd[row] = _keep_texts(structs[row], fields, names.named_fields[combinations[row]])
-        rows = EventRows(records, headers, values, structs, combinations, event_times, record_times)
+        rows = EventRows(records, headers, values, checksums, structs, combinations, event_times, record_times)
         refusals: tuple[Refusal, ...] = ()
         if wrong.any():
             refusals = tuple(
@@ -238,12 +239,13 @@ class Decoder:
 
 def _stated_times(stamps: Sequence[str | int | None]) -> npt.NDArray[np.int64]:
     """Return times that are texts or µs as µs: `_NO_TIME` for an absent one, and 0 for a text that is no time."""
-    times = np.full(len(stamps), _NO_TIME)
-    if int in set(map(type, stamps)):
-        times[:] = [stamp if type(stamp) is int else _NO_TIME for stamp in stamps]
-        stamps = [None if type(stamp) is int else stamp for stamp in stamps]
+    try:
+        texts = pa.array(stamps, pa.string())
+        times = np.full(len(stamps), _NO_TIME)
+    except pa.ArrowTypeError:
+        texts = pa.array([None if type(stamp) is int else stamp for stamp in stamps], pa.string())
+        times = np.array([stamp if type(stamp) is int else _NO_TIME for stamp in stamps], np.int64)
 
-    texts = pa.array(stamps, pa.string())
     is_text = np.array(texts.is_valid(), np.bool_)
     times[is_text], _ = parse_times(texts.drop_null())
     for row in np.flatnonzero(is_text & (times < EARLIEST)).tolist():

@@ -10,11 +10,11 @@ from functools import lru_cache
 from itertools import chain, compress
 from operator import attrgetter
 from typing import Any, Final
-from zlib import crc32
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+from zlib_ng.zlib_ng import crc32
 
 from contracts.columns import EVENT, TIMESTAMP, Kind
 from contracts.flags import Contract, ContractBook
@@ -128,6 +128,7 @@ class EventRows:
     records: Sequence[Record]
     headers: Sequence[Headers]
     values: pa.BinaryArray
+    checksums: npt.NDArray[np.int32]
     structs: Sequence[Struct]
     combinations: npt.NDArray[np.int32]
     event_times: npt.NDArray[np.int64]  # µs
@@ -138,6 +139,7 @@ class EventRows:
             list(compress(self.records, chosen)),
             list(compress(self.headers, chosen)),
             self.values.filter(pa.array(chosen)),
+            self.checksums[chosen],
             list(compress(self.structs, chosen)),
             self.combinations[chosen],
             self.event_times[chosen],
@@ -162,7 +164,7 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
         "attributes": _maps([struct.attributes for struct in structs]),
         "segments": _lists([struct.segments for struct in structs]),
         "value": rows.values,
-        "checksum": _checksums(records),
+        "checksum": pa.array(rows.checksums),
         "key": pa.array([record.key for record in records], pa.binary()),
         "headers": _headers(rows.headers),
     }
@@ -180,6 +182,11 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
             columns["confirmed"] = pa.array([struct.confirmed for struct in structs], pa.bool_())
     arrays = [columns[field.name] if field.name in columns else pa.nulls(count, field.type) for field in EVENT]
     return pa.RecordBatch.from_arrays(arrays, schema=EVENT)
+
+
+def checksums_of(values: Sequence[bytes | None]) -> npt.NDArray[np.int32]:
+    """Return the CRC-32 of each value, signed: Delta and several warehouses have no unsigned type."""
+    return np.array([crc32(value or b"") for value in values], np.uint32).view(np.int32)
 
 
 def _metrics(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray:
@@ -221,11 +228,6 @@ def _offsets_of(records: Sequence[Record]) -> npt.NDArray[np.int64]:
     if count and records[-1].offset - records[0].offset == count - 1:
         return np.arange(records[0].offset, records[0].offset + count)
     return np.fromiter(map(attrgetter("offset"), records), np.int64, count)
-
-
-def _checksums(records: Sequence[Record]) -> pa.Int32Array:
-    checksums = np.fromiter(map(crc32, map(attrgetter("value"), records)), np.uint32, len(records))
-    return pa.array(checksums.view(np.int32))  # Delta and several warehouses have no unsigned type
 
 
 def _maps(maps: Sequence[dict[str, str] | None]) -> pa.MapArray:

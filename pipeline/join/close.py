@@ -107,10 +107,11 @@ def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[
         for flag, each in given.horizons.items()
     }
     late = row_ids[fate == LATE]
-    # Row IDs number the new sources after the old ones.
-    new = len(given.old) * PER_SOURCE + all_row_ids(given.new)
+    new = all_row_ids(given.new)
+    new += len(given.old) * PER_SOURCE  # row IDs number the new sources after the old ones
+    decided = row_ids[given.is_new(row_ids) & (fate != UNDECIDED)]
     return Closed(
-        waiting=np.delete(new, np.searchsorted(new, row_ids[given.is_new(row_ids) & (fate != UNDECIDED)])),
+        waiting=np.delete(new, np.searchsorted(new, decided)),
         forgotten=_forgotten(given, late, horizons),
         horizons=horizons,
         past_events={

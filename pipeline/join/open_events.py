@@ -8,7 +8,6 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -20,7 +19,7 @@ import pyarrow.compute as pc
 from contracts.errors import OutOfMemory
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import LATEST
-from sinks.formats.arrays import Booleans, Coded, Integers, is_first, times
+from sinks.formats.arrays import Booleans, Coded, Integers, times
 from sinks.formats.parquet import gathered
 from sinks.formats.segments import RESIDUE, SEGMENT, Source
 
@@ -128,8 +127,12 @@ def _batches(
 def all_row_ids(sources: Sequence[Source]) -> RowIds:
     """Return the IDs of all rows."""
     # Of all columns this one takes the fewest bytes; only the number of its rows counts.
-    found = [np.arange(first, first + len(rows)) for first, rows in _batches(sources, ["flag_key"])]
-    return np.concatenate([np.empty(0, np.int64), *found])
+    row_ids = np.empty(sum(source.rows for source in sources), np.int64)
+    filled = 0
+    for first, rows in _batches(sources, ["flag_key"]):
+        row_ids[filled : filled + len(rows)] = np.arange(first, first + len(rows))
+        filled += len(rows)
+    return row_ids
 
 
 def in_source(row_ids: RowIds, number: int) -> RowIds:
@@ -155,11 +158,16 @@ def rows_at(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) 
 
 
 def _picked(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) -> Iterator[pa.Table]:
-    starts = np.flatnonzero(is_first(row_ids // _BATCH))
-    for first, end in pairwise([*starts, len(row_ids)]):
-        source, batch = divmod(int(row_ids[first]) // _BATCH, PER_SOURCE // _BATCH)
-        rows, wanted = sources[source].batches[batch](columns), row_ids[first:end] % _BATCH
-        yield pa.Table.from_batches([rows if len(wanted) == len(rows) else rows.take(pa.array(wanted))])
+    first = 0
+    while first < len(row_ids):
+        place = int(row_ids[first]) // _BATCH
+        end = int(np.searchsorted(row_ids, (place + 1) * _BATCH))
+        source, batch = divmod(place, PER_SOURCE // _BATCH)
+        rows = sources[source].batches[batch](columns)
+        if end - first < len(rows):
+            rows = rows.take(pa.array(row_ids[first:end] % _BATCH))
+        yield pa.Table.from_batches([rows])
+        first = end
 
 
 # ── The units that a close may decide ─────────────────────────────────────────────────────────────────────────────────
@@ -236,12 +244,16 @@ def parts(given: CloseInput, row_ids: RowIds, memory: int, free: Callable[[], in
     Raises OutOfMemory before a part that takes more than that and more than `free()` bytes.
     """
     # Units differ in the length of their IDs, so that is measured; the rest of an event always takes about the same.
-    texts = sum(rows.nbytes for _, rows in pieces_at(given.sources, row_ids, ["unit_id", "event_id"], memory))
+    texts = 0
+    part = np.empty(len(row_ids), np.uint32)
+    for some, rows in pieces_at(given.sources, row_ids, ["unit_id", "event_id", "unit_hash"], size=0):
+        texts += rows["unit_id"].nbytes + rows["event_id"].nbytes
+        # By hash modulo a prime, since the hashes of all units of a partition agree in some bits.
+        part[some] = rows["unit_hash"].to_numpy() % _PRIME
+
     size = _EVENT_BYTES + 2 * texts // max(len(row_ids), 1)
-    count = len(row_ids) * size // memory + 1
-    # By hash modulo a prime, since the hashes of all units of a partition agree in some bits.
-    part = (_hashes_at(given.sources, row_ids) % _PRIME % count).astype(np.uint32)
-    for number in np.unique(part):
+    part %= min(len(row_ids) * size // memory + 1, _PRIME)
+    for number in pc.unique(part).sort().to_pylist():
         mine = np.flatnonzero(part == number)
         if len(mine) * size > max(memory, free()):
             raise OutOfMemory(

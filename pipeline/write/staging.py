@@ -11,7 +11,6 @@ Segments and residue age alike. Each flag has a time up to which no later close 
 the latest of its rows has passed it, and files that are merged lose all rows that have.
 """
 
-from bisect import bisect
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -44,8 +43,12 @@ Maintenance = Literal["merge", "archive", "retention", "compaction"]
 Tolerated: TypeAlias = Callable[[Maintenance, int], AbstractContextManager[None]]
 """Returns the context of a step in a partition. If that suppresses an error, the step is left for later."""
 
-_FANOUT: Final = 10  # files of one size class that become one of the next
-_CLASSES: Final = (4_000, 32_000, 250_000, 1_000_000)  # rows at which a size class ends; larger files stay
+_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
+"""By the rows at which a size class ends: how many of its files are merged into one. Larger files stay.
+
+Files with whole batches are read as fast as one large file. They are merged only to bound the number of open files,
+since that takes 0.7 µs per event.
+"""
 
 
 class Staging:
@@ -231,16 +234,16 @@ def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
 
 
 def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], list[list[_F]]]:
-    """Return the files that stay as they are, and groups to merge into one: ten or more files of about the same size.
+    """Return the files that stay as they are, and groups to merge into one: enough files of about the same size.
 
-    Files without a row after the `past` time of its flag are in neither. A partition then has at most 36 small files
+    Files without a row after the `past` time of its flag are in neither. A partition then has at most 96 small files
     and one for each million open events, and an event is rewritten at most four times.
     """
     classes = defaultdict[int, list[_F]](list)
     for file in files:
         if any(latest > past.get(flag, 0) for flag, latest in file.flags.items()):
-            classes[bisect(_CLASSES, file.rows)].append(file)
-    small = [group for size, group in sorted(classes.items()) if len(group) >= _FANOUT and size < len(_CLASSES)]
+            classes[next((rows for rows in _CLASSES if file.rows < rows), 0)].append(file)
+    small = [classes[rows] for rows, enough in _CLASSES.items() if len(classes[rows]) >= enough]
     return [file for group in classes.values() if group not in small for file in group], small
 
 

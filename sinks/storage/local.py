@@ -3,12 +3,13 @@
 import errno
 import os
 import secrets
-import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from zlib_ng import zlib_ng
 
 from contracts.errors import StorageUnavailable
 from sinks.storage.protocol import Sink, StoredFile, check_content, checked
@@ -193,7 +194,7 @@ def _checksum(path: Path, _modified: int) -> int:
     crc32, piece = 0, memoryview(bytearray(_PIECE_BYTES))
     with path.open("rb", buffering=0) as file:
         while count := file.readinto(piece):
-            crc32 = zlib.crc32(piece[:count], crc32)
+            crc32 = zlib_ng.crc32(piece[:count], crc32)
     return crc32
 
 

@@ -1,13 +1,13 @@
 """The protocol of storages, and what all of them share."""
 
 import re
-import zlib
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
+from zlib_ng import zlib_ng
 
 from contracts.errors import DamagedFile
 
@@ -57,7 +57,7 @@ class Sink:
         piece = memoryview(data).cast("B")
         self._put(piece)
         self.size += len(piece)
-        self.crc32 = zlib.crc32(piece, self.crc32)
+        self.crc32 = zlib_ng.crc32(piece, self.crc32)
         return len(piece)
 
     def file(self, name: str, rows: int) -> StoredFile:
