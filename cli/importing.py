@@ -4,58 +4,68 @@ import json
 import shlex
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, cast, get_args
+from typing import Annotated, Any, Final
 
+import msgspec
 import typer
 
 from cli.console import Exit, JsonOption, say, shown_progress, write
 from cli.readout import readout
-from contracts.flag_files import Goal
 from contracts.text import safe
-from operations.importing.job import Import, ImportRequest, ImportResult
-from operations.importing.starter import Choices
+from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question, parse_condition
+from operations.importing.job import Dialogue, Import, ImportRequest, ImportResult
 from operations.memory import without_collector
 from pipeline.settings import load
-
-if TYPE_CHECKING:
-    from operations.importing.columns import ColumnRole
+from sinks.files.cells import DateOrder
 
 _SHOWN: Final = 20
 
 
-def _column(text: str, metavar: str = "COLUMN") -> Any:  # noqa: ANN401 - as typer returns it
-    return typer.Option(metavar=metavar, help=text, rich_help_panel="Columns (by default, found by their usual names)")
+def _column(text: str, metavar: str | None = "COLUMN", *names: str) -> Any:  # noqa: ANN401 - as typer returns it
+    return typer.Option(*names, metavar=metavar, help=text, rich_help_panel="What the data means")
 
 
 def import_files(  # noqa: PLR0913 - the options of the command
-    files: Annotated[list[str], typer.Argument(metavar="FILE", help="CSV or Parquet tables, or events as JSON Lines.")],
+    files: Annotated[list[str], typer.Argument(metavar="FILE", help="Tables in CSV, Parquet or JSON, or events.")],
     *,
     local: Annotated[bool, typer.Option("--local", help="Use no Kafka: write the lake and print the readout.")] = False,
     flag: Annotated[
-        str | None, typer.Option(metavar="KEY", help="The flag of the tables; by default, the only one.")
+        str | None, typer.Option(metavar="KEY", help="The flag of the tables; by default, one that fits, or a new one.")
     ] = None,
-    control: Annotated[str | None, typer.Option(metavar="NAME", help="The control, for a new flag file.")] = None,
-    unit: Annotated[str | None, _column("The unit's ID. Without one, each row is a unit.")] = None,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="With --local: replace the flag's earlier imports.")
+    ] = False,
+    control: Annotated[str | None, _column("The control, for a new flag file.", "NAME")] = None,
+    unit: Annotated[str | None, _column("The ID of what was assigned. Without one, each row is a unit.")] = None,
+    rows_are_units: Annotated[bool, _column("Each row was assigned by itself.", None, "--rows-are-units")] = False,
     variation: Annotated[str | None, _column("The variation. Without one, each file is a variation.")] = None,
     time: Annotated[str | None, _column("When it happened.")] = None,
+    dates: Annotated[DateOrder | None, _column("The order of dates such as 06/07/2026.", None)] = None,
     model: Annotated[str | None, _column("The model that answered.")] = None,
-    failed: Annotated[str | None, _column("Whether the call failed, or its error.")] = None,
+    failed: Annotated[str | None, _column("Whether the call failed, or its status or error.")] = None,
     metric: Annotated[
         list[str] | None,
         _column(
-            "A metric for a new flag file, such as cost:decrease. Can be repeated; the first is primary.",
+            "A metric for a new flag file, such as cost:decrease:sum or status=solved:increase. Can be repeated; the "
+            "first is primary.",
             "COLUMN[:GOAL]",
         ),
     ] = None,
     attribute: Annotated[list[str] | None, _column("An attribute for segments. Can be repeated.")] = None,
+    ignore: Annotated[list[str] | None, _column("A column that does not matter. Can be repeated.")] = None,
+    where: Annotated[list[str] | None, _column("Only rows with this value. Can be repeated.", "COLUMN=VALUE")] = None,
+    source: Annotated[
+        Path | None, _column("A source file that maps the rows to events, as for a topic.", "FILE")
+    ] = None,
     bad_rows: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Write the reasons for all skipped rows.")
+        Path | None, typer.Option(metavar="FILE", help="Write the reasons for all skipped rows and values.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Import past data: tables with one row per unit or call, or events. Writes a flag file if there is none.
 
-    Importing a file again changes nothing. Exits 4 if some rows were skipped, and 1 if all were.
+    Asks about what the data leaves open; without a terminal, it then gives no recommendation. Exits 4 if some rows or
+    values were skipped.
     """
     named: dict[ColumnRole, str | None] = {
         "unit": unit,
@@ -64,49 +74,70 @@ def import_files(  # noqa: PLR0913 - the options of the command
         "model": model,
         "failed": failed,
     }
-    columns = {role: title for role, title in named.items() if title is not None}
-    choices = Choices(control, dict(map(_parse_metric, metric or ())), tuple(attribute or ()))
-    with shown_progress("events") as progress, without_collector():
-        result = Import(load(), ImportRequest(files, local, flag, columns, choices), _note, progress).run()
+    choices = Choices(
+        columns={role: title for role, title in named.items() if title is not None},
+        rows_are_units=rows_are_units,
+        control=control,
+        metrics=tuple(map(MetricChoice.parse, metric or ())),
+        attributes=tuple(attribute or ()),
+        ignored=tuple(ignore or ()),
+        where=tuple(map(parse_condition, where or ())),
+        dates=dates,
+        source=None if source is None else str(source.absolute()),
+    )
+    is_terminal = sys.stdin.isatty() and sys.stderr.isatty() and not as_json
+    dialogue = Dialogue(_note, _ask if is_terminal else Dialogue().ask, lambda: shown_progress("events"))
+    with without_collector():
+        result = Import(load(), ImportRequest(files, local, flag, choices, replace), dialogue).run()
 
-    for row in result.bad_rows[:_SHOWN]:
+    bad = sorted([*result.bad_rows, *result.bad_cells])
+    for row in bad[:_SHOWN]:
         _note(str(row))
     if bad_rows is not None:
-        write(bad_rows, "".join(f"{safe(str(row))}\n" for row in result.bad_rows))
-    elif len(result.bad_rows) > _SHOWN:
-        _note(f"… and {len(result.bad_rows) - _SHOWN:,} more; --bad-rows FILE lists them all")
+        write(bad_rows, "".join(f"{safe(str(row))}\n" for row in bad))
+    elif len(bad) > _SHOWN:
+        _note(f"… and {len(bad) - _SHOWN:,} more; --bad-rows FILE lists them all")
 
     has_events = bool(result.events or result.known_events)
     if as_json:
         counts = {"flags": result.flags, "events": result.events, "known_events": result.known_events}
-        say(json.dumps(counts | {"bad_rows": [row._asdict() for row in result.bad_rows]}))
+        rows = {name: [row._asdict() for row in getattr(result, name)] for name in ("bad_rows", "bad_cells")}
+        say(json.dumps(counts | rows | {"replaced": result.replaced} | msgspec.to_builtins(result.findings)))
     elif has_events:
         _report(result, local=local)
     else:
         _note("Nothing was imported. Check the columns; if the data is of another test, name a new flag with --flag.")
 
-    if result.bad_rows:
+    if bad:
         raise typer.Exit(Exit.PARTLY if has_events else Exit.WRONG)
-
-
-def _parse_metric(text: str) -> tuple[str, Goal | None]:
-    title, _, goal = text.rpartition(":")
-    if title and goal in get_args(Goal):
-        return title, cast("Goal", goal)
-    return text, None
 
 
 def _note(text: str) -> None:
     print(*map(safe, text.split("\n")), sep="\n", file=sys.stderr)  # noqa: T201 - not the result
 
 
+def _ask(question: Question) -> Answer | None:
+    """Ask on the terminal. There is no default answer: that would be a guess."""
+    answers = {str(number): answer for number, answer in enumerate(question.answers, 1)}
+    _note("\n".join(["", safe(question.text), *(f"  {number}  {answer}" for number, answer in answers.items())]))
+    while True:
+        typer.echo("Type a number, or press Enter to leave it open: ", nl=False, err=True)
+        typed = sys.stdin.readline().strip()
+        if not typed or typed in answers:
+            return answers.get(typed)
+
+
 def _report(result: ImportResult, *, local: bool) -> None:
     summary = f"{'Imported' if local else 'Published'} {result.events:,} events."
+    if result.replaced:
+        summary += f" They replace those of {', '.join(Path(name).name for name in result.replaced)}."
     if result.known_events:
         summary += f" The lake already had {result.known_events:,}."
     if result.bad_rows:
         summary += f" Rows skipped: {len(result.bad_rows):,}."
-    say(summary)
+    if result.bad_cells:
+        summary += f" Values left out: {len(result.bad_cells):,}."
+    say(safe(summary))
 
     for flag in result.flags:
         if local:

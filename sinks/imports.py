@@ -29,9 +29,10 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     files: Mapping[str, str]
     """The SHA-256 of each file, by its absolute path or URL."""
     options: Mapping[str, Any]
-    columns: Sequence[str]
     span: tuple[int, int]
     """The first and last event time, in µs."""
+    began_lake: bool = False
+    """Whether the lake was empty. If the first import says so, all its events come from recorded files."""
     findings: ImportFindings
 
 
@@ -54,7 +55,8 @@ def write_import(storage: Storage, record: ImportRecord) -> None:
 
 def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
     """Return what the imports of a flag left open; None unless its data comes from files, and so gains no units."""
-    parts = [record.findings for record in read_imports(storage) if flag_key in record.flags]
+    records = [record for record in read_imports(storage) if flag_key in record.flags]
+    parts = {frozenset(record.files.values()): record.findings for record in records}.values()  # each file's newest
     if not parts:
         return None
     return ImportFindings(

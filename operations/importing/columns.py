@@ -1,43 +1,34 @@
-"""Finds what the columns of a table mean: as the user names them, or else by their usual names."""
+"""Finds what the columns of a table mean: as the user names them, or else by their names and values."""
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from typing import Final, NamedTuple
 
 from contracts.errors import UnreadableTable
 from contracts.events import Outcome
-from sinks.files.cells import ID, NUMBER, TIME, Meaning
+from contracts.flag_files import Goal
+from operations.importing import names
+from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question
+from operations.importing.names import own_name, snake_case
+from sinks.files.cells import ID, NUMBER, TIME, Meaning, time_in_order
 from sinks.files.sheets import Column, Reading, Sheet
+from sinks.files.text import cite
+from sinks.query.sql_text import literal
 
-ColumnRole = Literal["unit", "variation", "time", "model", "failed"]
+MOST_VARIATIONS: Final = 20
 
-_USUAL_NAMES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
-    "unit": (
-        "unit(_?id)?",
-        "(conversation|ticket|chat|thread)(_?id)?",
-        "(user|customer|account|visitor)(_?id)?|uid",
-        "session(_?id)?",
-        "((request|call|trace)_?)?id",
-    ),
-    "variation": (
-        "(variation|variant)(_name|_id|_key)?",
-        "arm|treatment|(\\w+_)?group",
-        "model(_name|_route)?",
-        "provider|version",
-    ),
-    "time": (
-        "(event_)?time_?stamp|(event_|date_?|start_)?time|ts|at",
-        "\\w+_(at|time|timestamp)|created",
-        "(\\w+_)?date|day",
-    ),
-    "model": ("model(_name|_route)?",),
-    "failed": ("(is_)?failed|error(_code|_type|_message)?",),
-}
-"""Patterns for names in snake case, the most telling first."""
-
-_NOT_METRICS: Final = re.compile(r"|(\w+_)?id|index(_level_\d+)?|unnamed_\d+|\w+_at|time|day")
 _SAMPLE: Final = 1_000
+_FILE_NAME: Final = r"regexp_replace(parse_filename(file), '\.\w+(\.gz|\.zst)?$', '')"
+
+
+class Number(NamedTuple):
+    """A column that metrics can read."""
+
+    reading: Reading
+    goal: Goal | None = None
+    """The one that its words settle, as `PASS` and `FAIL` do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +37,11 @@ class TableLayout:
 
     sheet: Sheet
     roles: Mapping[ColumnRole, Reading]
-    numbers: Mapping[str, Reading]
-    """The columns that metrics can read, by title."""
+    numbers: Mapping[str, Number]
+    """By their name in outcomes."""
+    ignored: Collection[Column]
+    """Those that the user has dismissed."""
+    questions: Sequence[Question]
 
     def value(self, role: ColumnRole, otherwise: str = "NULL") -> str:
         """Return a role's value in SQL."""
@@ -55,54 +49,195 @@ class TableLayout:
 
     @property
     def variation(self) -> str:
-        """A row's variation in SQL; without a column, the name of its file."""
-        return self.value("variation", r"regexp_replace(parse_filename(file), '\.\w+(\.gz|\.zst)?$', '')")
+        """A row's variation in SQL, as it is spelt; without a column, the name of its file."""
+        return self.value("variation", _FILE_NAME)
+
+    @property
+    def others(self) -> list[Column]:
+        """The columns that have no role, and were not dismissed."""
+        taken = {*self.ignored, *(reading.column for reading in self.roles.values())}
+        return [column for column in self.sheet.columns if column not in taken]
+
+    def variation_counts(self, most: int) -> Counter[str]:
+        """Count the rows of the most frequent names, among those with a unit and a time: a row of totals has none."""
+        cells = [reading.column.cell for role, reading in self.roles.items() if role in {"unit", "time"}]
+        is_complete = " AND ".join(f"{cell} IS NOT NULL" for cell in ("name", *cells))
+        clauses = f"WHERE {is_complete} GROUP BY name ORDER BY count(*) DESC, name LIMIT {most}"
+        return Counter(dict(self.sheet.select(f"{self.variation} AS name, count(*)", clauses)))
 
 
-def snake_case(title: str) -> str:
-    words = re.sub("(?<=[a-z])(?=[A-Z])", "_", title).lower()
-    return re.sub(r"[\W_]+", "_", words).strip("_")
+def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variations: Collection[str]) -> TableLayout:
+    """Interpret a table. An existing flag file gives `fields`, which must be numbers, and `variations`."""
+    sheet = _filtered(sheet, choices.where)
+    ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
+    ignored.update(sheet.column(title) for title, _ in choices.where)
+    reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
+    columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
-
-def find_layout(sheet: Sheet, named: Mapping[ColumnRole, str], metrics: Collection[str]) -> TableLayout:
-    """Interpret a table. `metrics` are columns that must be numbers, where they exist."""
-    wanted = {*map(snake_case, metrics)}
-    columns = {role: sheet.column(title) for role, title in named.items()}
-    for role in _USUAL_NAMES:
+    def free(role: ColumnRole) -> list[Column]:
         taken = [column for other, column in columns.items() if {role, other} != {"model", "variation"}]
-        free = (column for column in _candidates(sheet, role) if column not in taken)
-        if role not in columns and (column := next(free, None)):
-            columns[role] = sheet.column(column.title)
-    roles = {role: sheet.interpret(column, TIME if role == "time" else ID) for role, column in columns.items()}
+        return [column for column in sheet.columns if column not in reserved and column not in taken]
 
-    numbers = {}
-    for column in sheet.columns:
+    questions = []
+    for role in names.CERTAIN_ROLES:
+        if role in columns or (role == "unit" and choices.rows_are_units):
+            continue
+        if role == "variation":
+            candidates, is_certain = _variation_columns(sheet, free(role), choices.control, variations)
+            if candidates and not is_certain:
+                answers = [Answer(Choices({role: column.title})) for column in candidates]
+                questions.append(Question(f"Is {cite(candidates[0].title)} the variation that was assigned?", answers))
+        else:
+            candidates = [*_role_columns(sheet, free(role), role)]
+        if candidates:
+            columns[role] = sheet.column(candidates[0].title)
+
+    roles = {role: _read_role(sheet, column, role, choices) for role, column in columns.items()}
+    others = [column for column in sheet.columns if column not in ignored and column not in columns.values()]
+    return TableLayout(sheet, roles, dict(_numbers(sheet, others, choices.metrics, fields)), ignored, questions)
+
+
+def frequent_values(sheet: Sheet, column: Column, most: int) -> list[str]:
+    clauses = f"WHERE value IS NOT NULL GROUP BY value ORDER BY count(*) DESC, value LIMIT {most}"
+    return [value for (value,) in sheet.select(f"{column.text} AS value", clauses)]
+
+
+def _filtered(sheet: Sheet, conditions: Iterable[tuple[str, str]]) -> Sheet:
+    values: dict[str, list[str]] = {}
+    for title, value in conditions:
+        values.setdefault(sheet.column(title).text, []).append(literal(value))
+    if not values:
+        return sheet
+    is_wanted = " AND ".join(f"{cell} IN ({', '.join(listed)})" for cell, listed in values.items())
+    return replace(sheet, rows=f"(FROM {sheet.rows} WHERE {is_wanted})")
+
+
+def _named(columns: Iterable[Column], patterns: Iterable[str]) -> list[Column]:
+    return [column for pattern in patterns for column in columns if re.fullmatch(pattern, own_name(column.title))]
+
+
+def _role_columns(sheet: Sheet, columns: Sequence[Column], role: ColumnRole) -> Iterator[Column]:
+    """Yield the columns that have a role's name, and values that fit it."""
+    for column in _named(columns, names.CERTAIN_ROLES[role]):
+        name = own_name(column.title)
+        if role == "time" and name.endswith(("time", "day", "hour", "week")):  # it may be a duration or a weekday
+            is_fit = _mostly_fits(sheet, column, TIME) or not (
+                name.endswith(("hour", "week")) or _mostly_fits(sheet, column, NUMBER)
+            )
+        else:  # `error` may be the size of one
+            is_fit = role != "failed" or not _mostly(
+                sheet, column, rf"regexp_full_match({column.text}, '-?\d*\.\d*[1-9]\d*')"
+            )
+        if is_fit:
+            yield column
+
+    for column in _named(columns, [names.STATUS.pattern]) if role == "failed" else ():
+        is_known = f"regexp_full_match(lower({_read_text(column).value}), '{names.NO_FAILURE}|{names.FAILURE}')"
+        [(is_status,)] = sheet.select(f"bool_and({is_known}) AND bool_or(lower({column.text}) NOT IN ('0', '1'))")
+        if is_status:
+            yield column
+
+
+def _variation_columns(
+    sheet: Sheet, columns: Sequence[Column], control: str | None, variations: Collection[str]
+) -> tuple[list[Column], bool]:
+    """Return the columns that may be the variation, the most likely first, and whether that one is certain."""
+    certain = _named(columns, names.CERTAIN_ROLES["variation"])
+    if len(certain) == 1:
+        return certain, True
+
+    candidates = certain or _named(columns, names.MAYBE_VARIATION)
+    known = {*map(snake_case, filter(None, (control, "control", *variations)))}
+    with_control = []
+    for column in certain or columns:
+        values = frequent_values(sheet, column, MOST_VARIATIONS + 1)
+        is_named = not known.isdisjoint(map(snake_case, values))
+        if len(values) <= MOST_VARIATIONS and (is_named or (candidates == [column] and names.control_of(values))):
+            with_control.append(column)
+
+    found = with_control or candidates
+    is_same = all(_are_equivalent(sheet, found[0], other) for other in found[1:])
+    return found, is_same and bool(with_control or certain or variations)
+
+
+def _are_equivalent(sheet: Sheet, one: Column, other: Column) -> bool:
+    """Return whether two columns split the rows alike, as an ID and a name do."""
+    [counts] = sheet.select(
+        ", ".join(f"count(DISTINCT ({cells}))" for cells in (one.text, other.text, f"{one.text}, {other.text}"))
+    )
+    return len({*counts}) == 1
+
+
+def _read_role(sheet: Sheet, column: Column, role: ColumnRole, choices: Choices) -> Reading:
+    if role == "unit":
+        return sheet.interpret(column, ID)
+    if role != "time":
+        return _read_text(column)
+    try:
+        return sheet.interpret(column, time_in_order(choices.dates))
+    except UnreadableTable as error:
+        if "day first or month first" not in str(error):
+            raise
+        raise UnreadableTable(
+            f"{str(error).rpartition('; ')[0]}; add --dates day-first or --dates month-first"
+        ) from None
+
+
+def _read_text(column: Column) -> Reading:
+    """Read 1.0 as 1, and a word such as `none` as itself."""
+    [exact] = ID.notations(column.text, "VARCHAR").values()
+    return Reading(column, ID, f"coalesce({exact}, {column.text})", 0)
+
+
+def _numbers(
+    sheet: Sheet, columns: Sequence[Column], metrics: Sequence[MetricChoice], fields: Collection[str]
+) -> Iterator[tuple[str, Number]]:
+    wanted = {snake_case(name) for name in (*fields, *(metric.column for metric in metrics if metric.value is None))}
+    for column in columns:
         name = snake_case(column.title)
-        is_other = column in columns.values() or name in Outcome.model_fields or _NOT_METRICS.fullmatch(name)
-        if name in wanted or (not is_other and _mostly_fits(sheet, column, NUMBER)):
+        if name not in wanted and (name in Outcome.model_fields or names.IDENTIFIER.fullmatch(name)):
+            continue
+        is_number = _mostly_fits(sheet, column, NUMBER)
+        if not is_number and (words := _read_words(sheet, column)):
+            yield column.title, words
+        elif is_number or name in wanted:
             try:
-                numbers[column.title] = sheet.interpret(sheet.column(column.title), NUMBER)
+                yield column.title, Number(sheet.interpret(sheet.column(column.title), NUMBER))
             except UnreadableTable:
                 if name in wanted or not wanted:
                     raise
-    return TableLayout(sheet, roles, numbers)
+
+    for metric in metrics:
+        if metric.value is not None:
+            column = sheet.column(metric.column)
+            is_yes = f"lower({column.text}) = lower({literal(metric.value)})"
+            if not sheet.select("1", f"WHERE {is_yes} LIMIT 1"):
+                values = ", ".join(map(cite, frequent_values(sheet, column, 5)))
+                raise UnreadableTable(f"no row has {cite(metric.value)} in {cite(column.title)}; it has {values}")
+            yield metric.field, Number(Reading(column, NUMBER, f"({is_yes})::DOUBLE", 0))
 
 
-def _candidates(sheet: Sheet, role: ColumnRole) -> Iterator[Column]:
-    for pattern in _USUAL_NAMES[role]:
-        for column in sheet.columns:
-            name = snake_case(column.title)
-            if not re.fullmatch(pattern, name):
-                continue
-            may_be_duration = name.endswith(("time", "day")) and _mostly_fits(sheet, column, NUMBER)
-            if not may_be_duration or _mostly_fits(sheet, column, TIME):
-                yield column
+def _read_words(sheet: Sheet, column: Column) -> Number | None:
+    """Read a column whose two most frequent words stand for yes and no. Other words are bad cells."""
+    if column.sql_type != "VARCHAR":
+        return None
+    word = f"replace(lower({column.cell}), ' ', '_')"
+    frequent = sheet.select(f"{word} AS word", "WHERE word IS NOT NULL GROUP BY word ORDER BY count(*) DESC LIMIT 2")
+    pair = names.yes_and_no([text for (text,) in frequent])
+    if pair is None:
+        return None
+    yes, no, goal = pair
+    value = f"CASE {word} WHEN '{yes}' THEN 1.0 WHEN '{no}' THEN 0.0 END::DOUBLE"
+    meaning = Meaning(f"{yes} or {no}", "one of these", lambda _cell, _type: {"words": value})
+    return Number(sheet.interpret(column, meaning), goal)
 
 
 def _mostly_fits(sheet: Sheet, column: Column, meaning: Meaning) -> bool:
-    notations = meaning.notations(column.cell, column.sql_type)
-    if not notations:
-        return False
+    notations = sheet.notations(column, meaning)
+    return bool(notations) and _mostly(sheet, column, f"coalesce({', '.join(notations.values())}) IS NOT NULL")
+
+
+def _mostly(sheet: Sheet, column: Column, condition: str) -> bool:
     sample = replace(sheet, rows=f"(FROM {sheet.rows} WHERE {column.cell} IS NOT NULL LIMIT {_SAMPLE})")
-    [(fits,)] = sample.select(f"2 * count(coalesce({', '.join(notations.values())})) > count(*)")
-    return bool(fits)
+    [(is_true,)] = sample.select(f"2 * count_if({condition}) > count(*)")
+    return bool(is_true)

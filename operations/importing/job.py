@@ -1,31 +1,42 @@
-"""Runs an import: reads all files first, so that one that is refused leaves nothing half imported."""
+"""Runs an import. All files are read before anything is written, so one that is refused leaves nothing behind."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 import duckdb
+import msgspec
+import pyarrow as pa
 
+from contracts.columns import Kind
 from contracts.errors import SettingsError, UnreadableTable
-from contracts.flags import Contract, ContractBook
+from contracts.flags import ContractBook
 from contracts.limits import MESSAGE_LENGTH
 from contracts.text import shortened
-from operations.importing.columns import ColumnRole, find_layout, snake_case
+from operations.importing import replacing
+from operations.importing.choices import Answer, Choices, Question, settling_choices
 from operations.importing.destinations import LocalLake, Topics
-from operations.importing.json_lines import EventReader, is_json_lines
-from operations.importing.spool import EventBatch, Spool
-from operations.importing.starter import Choices, Profile, save, starter_contract
-from operations.importing.tables import TableImport, outcome_metrics, profile_tables
+from operations.importing.flag_choice import FlagChoice
+from operations.importing.history import History, choices_of, fingerprints
+from operations.importing.inputs import Inputs
+from operations.importing.plan import Plan, plan_for_flag, plan_new_flag
+from operations.importing.spool import Overlap, SkippedRow, Spool
+from operations.importing.starter import has_guesses, is_unedited, save, write_starter
 from pipeline.flag_directory import contracts_at
 from pipeline.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.files.delimited import BadRow
-from sinks.files.listing import DataFile, find_files
-from sinks.files.sheets import read_sheets, scratch_database
+from sinks.files.listing import find_files
+from sinks.files.sheets import scratch_database
+from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
 from sinks.storage import open_storage
 
 _MEMORY: Final = "300MB"  # of the scratch database
+
+Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +46,25 @@ class ImportRequest:
     paths: Sequence[str]
     local: bool = False
     flag_key: str | None = None
-    columns: Mapping[ColumnRole, str] = field(default_factory=dict)
     choices: Choices = field(default_factory=Choices)
+    replaces: bool = False
+    """Whether it replaces all earlier imports of its flag."""
+
+    def command(self) -> str:
+        words = ["evidence", "import", *(["--local"] * self.local), *self.paths]
+        words += ["--flag", self.flag_key] if self.flag_key else []
+        return shlex.join([*words, *self.choices.arguments()])
+
+
+@dataclass(frozen=True, slots=True)
+class Dialogue:
+    """How an import talks to its user."""
+
+    note: Callable[[str], None] = lambda _: None
+    """Says how the data is read."""
+    ask: Callable[[Question], Answer | None] = lambda _: None
+    """Returns None to leave this question and all further ones open."""
+    progress: Callable[[], AbstractContextManager[Progress]] = lambda: nullcontext(lambda _done, _all: None)
 
 
 @dataclass(slots=True)
@@ -48,125 +76,236 @@ class ImportResult:
     known_events: int = 0
     """Skipped, because the local lake has them."""
     bad_rows: list[BadRow] = field(default_factory=list)
+    bad_cells: list[BadRow] = field(default_factory=list)
+    """Values that were left out of rows which count."""
+    findings: ImportFindings = field(default_factory=ImportFindings)
+    replaced: list[str] = field(default_factory=list)
+    """The files of earlier imports whose events are gone."""
 
 
 class Import:
-    """One run of the command. `note` gets each assumption, and `progress` the events done and their total."""
+    """One run of the command."""
 
     def __init__(
-        self,
-        settings: Settings,
-        request: ImportRequest,
-        note: Callable[[str], None],
-        progress: Callable[[int, int], None],
+        self, settings: Settings, request: ImportRequest, dialogue: Dialogue, *, is_rebuild: bool = False
     ) -> None:
+        """Raise an error now if the destination cannot be used. In a rebuild, starter files are written anew."""
         self._settings = settings
         self._request = request
-        self._note = note
-        self._progress = progress
+        self._dialogue = dialogue
+        self._is_rebuild = is_rebuild
+        if request.replaces and not request.local:
+            raise SettingsError("--replace needs --local: events in Kafka cannot be taken back; name a new --flag")
+        if request.local:
+            replacing.finish_replacement(settings.lake)
+
+        self._files = [*dict.fromkeys(file for path in request.paths for file in find_files(path))]
+        self._lake = LocalLake(settings) if request.local else None
+        self._destination = self._lake or Topics(settings)
+        records = read_imports(self._lake.storage) if self._lake else []
+        self._history = History(settings.lake, records, fingerprints(self._files))
         self._book = contracts_at(settings.flags, may_be_empty=True) if settings.flags.exists() else ContractBook()
-        self._starters: list[Contract] = []
-        self._bad_rows: dict[tuple[str, int], BadRow] = {}
+        self._skipped: dict[tuple[str, int], tuple[SkippedRow, str | None]] = {}
         self._result = ImportResult()
 
     def run(self) -> ImportResult:
-        files = [*dict.fromkeys(file for path in self._request.paths for file in find_files(path))]
-        destination = LocalLake(self._settings) if self._request.local else Topics(self._settings)
-        events = [*filter(is_json_lines, files)]
-        tables = [file for file in files if file not in events]
-
+        self._inherit_options()
         with scratch_database() as connection:
             connection.execute(f"SET memory_limit = '{_MEMORY}'; SET threads = 2")
             spool = Spool(connection)
-            self._read_events(events, spool)
-            if tables:
-                self._read_tables(tables, connection, spool)
-            if spool.count():
-                self._deliver(spool, destination, on_drained=connection.close)
-            elif not self._bad_rows:
-                raise UnreadableTable(f"{files[0].name} has no rows to import")
+            inputs = Inputs(connection, spool, self._book, self._skip, self._dialogue.note)
+            inputs.read(self._files, self._request.choices, [*self._history.files.values()])
+            flag_choice = FlagChoice(self._book, self._settings.flags, self._lake, self._history.same_content)
+            plan = self._settle(inputs, flag_choice)
 
-        self._result.bad_rows = sorted(self._bad_rows.values())
-        return self._result
+            flags = self._result.flags
+            outdated = self._history.read_otherwise(flags, self._request.choices)
+            if self._request.replaces:
+                outdated = self._history.of_flags(flags)
+            if not outdated:
+                self._spool(plan, spool)
+                record = self._record(spool.span())
+                overlap = self._lake.drop_known(spool) if self._lake else Overlap()
+                outdated = self._history.restated_by(record, overlap)
+            if not outdated:
+                self._result.known_events = overlap.known
+                self._write(plan, spool, record, connection)
+                return self._result
+        return self._rebuild(outdated)
 
-    def _read_events(self, files: Sequence[DataFile], spool: Spool) -> None:
-        reader = EventReader(spool, self._book, self._reject)
-        for file in files:
-            self._note(f"Reading events from {file.name}")
-            reader.read(file)
-        for flag_key, profile in reader.profiles().items():
-            if flag_key not in self._book.flags and len(profile.variations) > 1:  # a misspelt key gets no file
-                profile.span = spool.longest_span()
-                self._add_starter(flag_key, profile)
-            if flag_key in self._book.flags:
-                self._result.flags.append(flag_key)
+    # What the data means
 
-    def _read_tables(self, files: Sequence[DataFile], connection: duckdb.DuckDBPyConnection, spool: Spool) -> None:
-        columns = self._request.columns
-        choices = self._request.choices
-        flag_key = self._request.flag_key or self._default_flag(files[0])
-        contract = self._book.flags.get(flag_key)
-        metrics = [*choices.metrics]
-        if contract is not None:
-            metrics += [metric.field or metric.name for metric in outcome_metrics(contract)]
-            if choices.control or choices.metrics:
-                self._note(f"{contract.file} defines the control and the metrics; edit it to change them")
-
-        titles = [*columns.values(), *choices.metrics, *choices.attributes]
-        sheets = read_sheets(connection, files, titles, keep_others=True, reject=self._reject)
-        layouts = [find_layout(sheet, columns, metrics) for sheet in sheets if sheet.select("line", "LIMIT 1")]
-        if not layouts:
+    def _inherit_options(self) -> None:
+        """Without options, read files as before."""
+        record = self._history.last_time(self._request.flag_key)
+        if record is None or self._request.choices != Choices() or self._request.replaces or self._is_rebuild:
             return
-        contract = contract or self._add_starter(flag_key, profile_tables(layouts))
-        if flag_key not in self._result.flags:
+        if options := shlex.join(choices_of(record).arguments()):
+            self._dialogue.note(f"With the options of last time: {options}")
+        self._request = replace(_request_of(record), paths=self._request.paths)
+
+    def _settle(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
+        """Ask what is open, for as long as there are answers. Raises an error if the rest forbids the import."""
+        plan = self._plan(inputs, flag_choice)
+        while plan.questions and plan.questions[0].answers and (answer := self._dialogue.ask(plan.questions[0])):
+            self._request = replace(self._request, choices=self._request.choices.answered(answer))
+            plan = self._plan(inputs, flag_choice)
+
+        questions = plan.questions
+        settling = settling_choices(self._request.choices, questions)
+        self._result.findings = findings = ImportFindings(
+            [str(question) for question in questions if question.severity != "unused"],
+            [str(question) for question in questions if question.severity == "unused"],
+            [replace(self._request, choices=choices).command() for choices in settling],
+        )
+        is_unfit = any(question.severity == "unfit" for question in questions)
+        if is_unfit or (questions and not self._request.local):
+            lines = [*map(str, questions[1:]), *(f"Possible command: {command}" for command in findings.commands)]
+            if lines:
+                self._dialogue.note("\n".join(lines))
+            if is_unfit:
+                raise UnreadableTable(f"{self._files[0].name} is not one test of independent units. {questions[0]}")
+            raise SettingsError(f"nothing is published while a question is open. {questions[0]}")
+        return plan
+
+    def _plan(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
+        choices = self._request.choices
+        plan = Plan()
+        self._result.flags = []
+        for flag_key, profile in inputs.profiles.items():
+            if self._needs_starter(flag_key) and len(profile.variations) > 1:  # a misspelt key gets no file
+                plan.starters.append(write_starter(flag_key, profile, choices, flag_choice.file_of(flag_key)))
+                plan.questions += plan.starters[-1].questions
+            elif flag_key not in self._book.flags:
+                continue
             self._result.flags.append(flag_key)
+        if not inputs.sheets:
+            return plan
 
-        for layout in layouts:
-            table = TableImport(layout, contract, choices.attributes)
-            self._note("\n".join(table.describe()))
-            table.spool(spool, self._reject)
+        started = {starter.contract.flag_key: starter.contract for starter in plan.starters}
+        flag_key = self._request.flag_key or flag_choice.for_tables(inputs.sheets, choices, [*started.values()])
+        if flag_key in started or not self._needs_starter(flag_key):
+            tables = plan_for_flag(inputs.sheets, {**self._book.flags, **started}[flag_key], choices)
+        else:
+            tables = plan_new_flag(inputs.sheets, flag_key, flag_choice.file_of(flag_key), choices)
+        self._result.flags = [*dict.fromkeys([*self._result.flags, flag_key])]
+        return Plan(tables.tables, plan.starters + tables.starters, tables.questions + plan.questions)
 
-    def _default_flag(self, file: DataFile) -> str:
-        from_name = snake_case(Path(file.name).name.partition(".")[0]) or "imported"
-        keys = sorted(self._book.flags)
-        if not keys or from_name in keys:
-            return from_name
-        if len(keys) > 1:
-            listed = shortened(", ".join(keys), MESSAGE_LENGTH)
-            raise SettingsError(f"there are several flags ({listed}); name one, or a new one, with --flag")
-        return keys[0]
+    def _needs_starter(self, flag_key: str) -> bool:
+        """Return whether a flag has no file, or a starter that this import should write again."""
+        contract = self._book.flags.get(flag_key)
+        if contract is None:
+            return True
+        if not self._request.local or not is_unedited(contract):
+            return has_guesses(contract)
+        earlier = self._history.of_flags([flag_key])
+        if earlier and not self._request.replaces:
+            return earlier[0] in self._history.same_content
+        return self._is_rebuild or self._request.replaces or has_guesses(contract) or self._request.choices != Choices()
 
-    def _add_starter(self, flag_key: str, profile: Profile) -> Contract:
-        releases = ContractStore(open_storage(self._settings.lake)).releases()
-        if not self._request.local and any(release.flag_key == flag_key for release in releases):
+    # Writing
+
+    def _rebuild(self, outdated: Sequence[ImportRecord]) -> ImportResult:
+        """Import all files of the lake again, with this import in place of the outdated ones."""
+        if obstacle := self._history.obstacle(outdated):
+            raise SettingsError(
+                f"the earlier import cannot be replaced, as {obstacle}; set EVIDENCE_LAKE and EVIDENCE_FLAGS to new "
+                "folders, or name a new flag with --flag"
+            )
+        request = replace(self._request, flag_key=self._request.flag_key or self._result.flags[-1], replaces=False)
+        starters = [contract for contract in self._book if is_unedited(contract)]
+        try:
+            with replacing.rebuilding(self._settings.lake) as lake:
+                settings = self._settings.model_copy(update={"lake": lake})
+                for record in self._history.records:
+                    if record is outdated[0]:
+                        result = Import(
+                            settings, request, replace(self._dialogue, ask=Dialogue().ask), is_rebuild=True
+                        ).run()
+                    elif record not in outdated:
+                        Import(settings, _request_of(record), Dialogue(), is_rebuild=True).run()
+        except BaseException:
+            for contract in starters:
+                Path(contract.file).write_text(contract.text, encoding="utf-8")
+            raise
+        result.replaced = sorted({name for record in outdated for name in record.files})
+        return result
+
+    def _spool(self, plan: Plan, spool: Spool) -> None:
+        for table in plan.tables:
+            table.spool(spool, lambda row: self._skip(row, self._result.flags[-1]), self._result.bad_cells.append)
+        if not spool.count():
+            reasons = [str(skipped.row) for skipped, _ in self._skipped.values()]
+            raise UnreadableTable(
+                f"{self._files[0].name} has no rows to import" + "".join(f"; {why}" for why in reasons[:1])
+            )
+        if not self._book and not plan.starters:
+            raise SettingsError("the events do not expose two variations of a flag; add its exposures, or a flag file")
+        if len(self._files) > 1 and (files := spool.files_that_restate()):
+            raise UnreadableTable(f"{files[0]} and {files[1]} have the same rows with other values; import only one")
+
+        flags = self._result.flags
+        spool.add(row.stand_in(key) for row, flag in self._skipped.values() for key in ([flag] if flag else flags))
+
+    def _record(self, span: tuple[int, int]) -> ImportRecord:
+        return ImportRecord(
+            flags=self._result.flags,
+            files=self._history.files,
+            options=msgspec.to_builtins(self._request.choices),
+            span=span,
+            began_lake=self._lake is not None and self._lake.is_empty,
+            findings=self._result.findings,
+        )
+
+    def _write(self, plan: Plan, spool: Spool, record: ImportRecord, scratch: duckdb.DuckDBPyConnection) -> None:
+        for table in plan.tables:
+            self._dialogue.note("\n".join(table.describe()))
+        book = {**self._book.flags}
+        for starter in plan.starters:
+            flag_key = starter.contract.flag_key
+            if flag_key not in book and not self._lake:
+                self._check_unknown_to_workers(flag_key)
+            if book.get(flag_key) != starter.contract or self._is_rebuild:
+                self._dialogue.note(save(starter))
+            book[flag_key] = starter.contract
+        if not plan.starters and (self._request.choices.control or self._request.choices.metrics) and plan.tables:
+            self._dialogue.note(
+                f"{plan.tables[0].contract.file} defines the control and the metrics; edit it to change them"
+            )
+        if self._lake:
+            write_import(self._lake.storage, record)  # first, so that no event is ever read without its findings
+
+        total = spool.count("true")
+        refused: list[BadRow] = []
+        with self._dialogue.progress() as progress:
+
+            def batches() -> Iterator[tuple[Kind, pa.RecordBatch]]:
+                done = 0
+                for kind, rows in spool.batches():
+                    yield kind, rows
+                    done += len(rows)
+                    progress(done, total)
+                scratch.close()  # frees memory for the join
+
+            self._destination.write(batches(), ContractBook(book.values()), refused.append)
+
+        self._result.events = total - len(refused)
+        bad_rows = {row[:2]: row for row in (*refused, *(skipped.row for skipped, _ in self._skipped.values()))}
+        self._result.bad_rows = sorted(
+            row._replace(reason=shortened(row.reason, MESSAGE_LENGTH)) for row in bad_rows.values()
+        )
+        self._result.bad_cells.sort()
+
+    def _check_unknown_to_workers(self, flag_key: str) -> None:
+        if any(release.flag_key == flag_key for release in ContractStore(open_storage(self._settings.lake)).releases()):
             raise SettingsError(
                 f"workers already have a file for the flag {flag_key}; set EVIDENCE_FLAGS to its folder"
             )
-        contract = starter_contract(flag_key, profile, self._request.choices, self._settings.flags)
-        self._book = ContractBook([*self._book, contract])
-        self._starters.append(contract)
-        return contract
 
-    def _deliver(self, spool: Spool, destination: LocalLake | Topics, on_drained: Callable[[], None]) -> None:
-        if not self._book:
-            raise SettingsError("the events do not expose two variations of a flag; add its exposures, or a flag file")
-        for contract in self._starters:
-            self._note(save(contract))
+    def _skip(self, skipped: SkippedRow, flag_key: str | None) -> None:
+        self._skipped.setdefault(skipped.row[:2], (skipped, flag_key))
 
-        spooled = spool.count()
-        destination.drop_known(spool)
-        total = spool.count()
-        self._result.known_events = spooled - total
 
-        def batches() -> Iterator[EventBatch]:
-            done = 0
-            for batch in spool.batches(self._reject):
-                yield batch
-                done += len(batch.rows)
-                self._progress(done, total)
-            on_drained()  # frees memory for the join
-
-        self._result.events = destination.write(batches(), self._book)
-
-    def _reject(self, row: BadRow) -> None:
-        self._bad_rows.setdefault((row.file, row.line), row._replace(reason=shortened(row.reason, MESSAGE_LENGTH)))
+def _request_of(record: ImportRecord) -> ImportRequest:
+    flag_key = record.flags[-1] if record.flags else None
+    return ImportRequest([*record.files], local=True, flag_key=flag_key, choices=choices_of(record))

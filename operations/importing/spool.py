@@ -1,74 +1,108 @@
-"""Holds the events of an import in a scratch database, which spills to disk, and returns the valid ones."""
+"""Holds the events of an import in a scratch database, which spills to disk."""
+# ruff: noqa: S608 - SQL is composed of our own names
 
-from collections.abc import Iterator
-from itertools import count, repeat
+import zlib
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import duckdb
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import KINDS, Kind
-from contracts.records import Record
-from pipeline.decode.decoder import Decoder
-from sinks.files.delimited import BadRow, Reject
+from contracts.times import EARLIEST, LATEST, format_time
+from sinks.files.delimited import BadRow
 
-SPOOLED: Final = pa.schema(
+_SPOOLED: Final = pa.schema(
     [
         ("file", pa.string()),
         ("line", pa.int64()),
         ("kind", pa.string()),
         ("flag_key", pa.string()),
+        ("event", pa.string()),
         ("unit_id", pa.string()),
         ("time", pa.int64()),
-        ("identity", pa.string()),  # the event ID, or else "checksum@time" with an unsigned CRC-32
-        ("value", pa.string()),
+        ("identity", pa.string()),
+        ("value", pa.binary()),
     ]
 )
 
 _BATCH: Final = 20_000
+_KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
 
 
-class EventBatch(NamedTuple):
-    """Events of one kind, with their file and line."""
+class Spooled(NamedTuple):
+    """An event, and the row that it comes from."""
 
+    file: str
+    line: int
     kind: Kind
-    rows: pa.RecordBatch
-    reject: Reject
+    flag_key: str | None
+    event: str | None
+    """None for the stand-in of a skipped row."""
+    unit_id: str
+    time: int | None
+    identity: str | None
+    """The event ID, or else "checksum@time" with an unsigned CRC-32."""
+    value: bytes
 
-    def valid_records(self, decoder: Decoder, topic: str, now: int, first_offset: int = 0) -> list[Record]:
-        """Return what workers accept. The rest is reported by line, and never becomes a dead letter."""
-        keys = self.rows["unit_id"].cast(pa.binary()).to_pylist()
-        values = self.rows["value"].cast(pa.binary()).to_pylist()
-        records = [*map(Record, count(first_offset), repeat(now // 1000), repeat(0), keys, values)]
 
-        refused = set()
-        for refusal in decoder.decode(self.kind, topic, records, now).refused:
-            row = refusal.record.offset - first_offset
-            self.reject(BadRow(self.rows["file"][row].as_py(), self.rows["line"][row].as_py(), refusal.message))
-            refused.add(refusal.record.offset)
-        if not refused:
-            return records
-        valid = (record for record in records if record.offset not in refused)
-        return [Record(offset, *record[1:]) for offset, record in enumerate(valid, first_offset)]
+class SkippedRow(NamedTuple):
+    """A row that gives no event, and what is known of it."""
+
+    row: BadRow
+    kind: Kind = "exposure"
+    variation: str | None = None
+    unit_id: str | None = None
+    time: int | None = None
+
+    def stand_in(self, flag_key: str) -> Spooled:
+        """Return a record that workers refuse, as it names no event; so the row counts against the Evidence proof."""
+        file, line, _ = self.row
+        unit_id = self.unit_id or f"skipped-row-{zlib.crc32(Path(file).name.encode(errors='replace')):08x}-{line}"
+        time = self.time if self.time and EARLIEST <= self.time <= LATEST else None
+        timestamp = time and format_time(time, "microseconds")
+        fields = {"flagKey": flag_key, "variation": self.variation, "unitId": unit_id, "timestamp": timestamp}
+        return Spooled(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))
+
+
+class Overlap(NamedTuple):
+    """How the events of an import relate to those that a lake has."""
+
+    known: int = 0
+    """Events that both have."""
+    omitted: int = 0
+    """Events of the lake from the import's time that the import lacks."""
+    restated: bool = False
+    """Whether the import has other values for rows that the lake has."""
 
 
 class Spool:
-    """The table `spool`, with the columns of `SPOOLED`."""
+    """The table `spool`, whose rows are `Spooled`."""
 
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
         self._connection = connection
-        connection.from_arrow(SPOOLED.empty_table()).create("spool")
+        connection.from_arrow(_SPOOLED.empty_table()).create("spool")
 
-    def add(self, events: pa.Table) -> None:
-        self._connection.from_arrow(events).insert_into("spool")
+    def add(self, events: Iterable[Spooled]) -> None:
+        """Add events; the iterator must not be reading from the same connection."""
+        rows = iter(events)
+        while batch := [*islice(rows, _BATCH)]:
+            self._connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SPOOLED)).insert_into("spool")
 
-    def add_query(self, query: str) -> None:
-        self._connection.execute(f"INSERT INTO spool BY NAME {query}")
-
-    def count(self) -> int:
-        [(count,)] = self._connection.sql("SELECT count(*) FROM spool").fetchall()
+    def count(self, condition: str = "event IS NOT NULL") -> int:
+        [(count,)] = self._connection.sql(f"SELECT count(*) FROM spool WHERE {condition}").fetchall()
         return int(count)
+
+    def span(self) -> tuple[int, int]:
+        """Return the first and the last event time, in µs."""
+        [(first, last)] = self._connection.sql(
+            "SELECT min(time), max(time) FROM spool WHERE event IS NOT NULL"
+        ).fetchall()
+        return first or 0, last or 0
 
     def longest_span(self) -> int:
         """Return the longest time between two events of a unit, in µs."""
@@ -76,15 +110,53 @@ class Spool:
         [(span,)] = self._connection.sql(query).fetchall()
         return int(span or 0)
 
-    def drop_known(self, known: pa.RecordBatchReader) -> None:
-        """Drop the events that have the kind, flag_key, unit_id and identity of a known one."""
-        self._connection.register("known", known)
-        key = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
-        self._connection.execute(f"DELETE FROM spool WHERE {key} IN (SELECT {key} FROM known)")  # noqa: S608
+    def repeated_events(self) -> set[str]:
+        """Return the names of the outcomes that some unit has several times."""
+        query = """SELECT DISTINCT event FROM spool WHERE kind = 'outcome'
+            GROUP BY event, flag_key, unit_id HAVING min(identity) <> max(identity)"""
+        return {event for (event,) in self._connection.sql(query).fetchall()}
 
-    def batches(self, reject: Reject) -> Iterator[EventBatch]:
+    def files_that_restate(self) -> tuple[str, str] | None:
+        """Return two files that have most of their rows in common, by unit and time, but not all values."""
+        query = """
+            WITH moments AS (
+                SELECT min(file) AS first, max(file) AS last, count(DISTINCT identity) AS identities,
+                    count(*) / count(DISTINCT file) AS rows
+                FROM spool WHERE event IS NOT NULL GROUP BY kind, event, unit_id, time HAVING first <> last
+            ),
+            pairs AS (
+                SELECT first, last, sum(rows) AS shared FROM moments GROUP BY first, last
+                HAVING bool_or(identities > rows)
+            ),
+            sizes AS (SELECT file, count(*) AS events FROM spool GROUP BY file)
+            SELECT first, last FROM pairs JOIN sizes ON file IN (first, last) WHERE 2 * shared > events
+            ORDER BY ALL LIMIT 1"""
+        return next(iter(self._connection.sql(query).fetchall()), None)
+
+    def drop_known(self, lake_events: pa.RecordBatchReader) -> Overlap:
+        """Drop what a lake has. Its events come with the columns kind, flag_key, event, unit_id, time and identity."""
+        sql = self._connection.sql
+        first, last = self.span()
+        self._connection.register("lake_events", lake_events)
+        sql(f"""
+            CREATE TABLE known AS SELECT {_KEY} AS key, kind, flag_key, event, unit_id, time
+            FROM lake_events WHERE time BETWEEN {first} AND {last}""")
+        sql(f"""
+            CREATE TABLE omitted AS FROM known WHERE key NOT IN (SELECT {_KEY} FROM spool)
+            AND (kind, coalesce(flag_key, ''), event) IN (SELECT kind, coalesce(flag_key, ''), event FROM spool)""")
+        before = self.count()
+        sql(f"DELETE FROM spool WHERE {_KEY} IN (SELECT key FROM known)")
+        new = self.count()
+
+        # Another export of the same rows repeats some exactly, or nearly all by unit and time.
+        [(omitted,)] = sql("SELECT count(*) FROM omitted").fetchall()
+        at_same_time = self.count("(event, time) IN (SELECT event, time FROM omitted)")
+        of_same_unit = self.count("(event, time, unit_id) IN (SELECT event, time, unit_id FROM omitted)")
+        return Overlap(before - new, omitted, bool(at_same_time and before > new) or 2 * of_same_unit > new)
+
+    def batches(self) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""
         events = self._connection.sql("SELECT file, line, kind, unit_id, value FROM spool ORDER BY time")
         for batch in events.to_arrow_reader(_BATCH):
             for kind in KINDS:
-                yield EventBatch(kind, batch.filter(pc.equal(batch["kind"], kind)), reject)
+                yield kind, batch.filter(pc.equal(batch["kind"], kind))

@@ -1,11 +1,13 @@
-"""Writes a first flag file from what imported data contains."""
+"""Writes a first flag file from what imported data contains, and asks about what the data does not settle."""
 
+import hashlib
 import io
-import re
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ruamel.yaml import YAML
 
@@ -15,52 +17,96 @@ from contracts.flag_files import Goal
 from contracts.flags import Contract, load_contract
 from contracts.limits import QUOTED_LENGTH
 from contracts.lookalikes import hidden_in_name
-from contracts.text import elapsed, shortened
-from operations.importing.columns import snake_case
+from contracts.text import elapsed, safe, shortened
+from operations.importing.choices import Answer, Choices, MetricChoice, PerUnit, Question
+from operations.importing.columns import MOST_VARIATIONS
+from operations.importing.names import control_of, sense_of, snake_case
 from sinks.files.text import cite
 
-MOST_VARIATIONS: Final = 20
-
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
-_CONTROL: Final = re.compile(r".*(control|baseline).*|ctrl|default|original|current|old|off|false|no", re.IGNORECASE)
-_GOALS: Final[tuple[tuple[str, Goal], ...]] = (
-    ("(re)?solved|success|conver[ts][ei]|retention|retained|correct(_|$)|accept|purchas|click|helpful", "increase"),
-    ("rating|score|revenue|csat|throughput|per_s", "increase"),
-    ("cost|latency|ttft|duration|time|ms$|error|fail|refund|churn|escalat|reopen|correction|unsafe|tokens", "decrease"),
-)
-"""Beginnings of words in a metric's name; the first match counts."""
+_HEADER: Final = "# Written by `evidence import` ({}), which may write it again until you edit it."
+_OPEN: Final = "# Open, and only guessed below: "
 
-_ADDS_UP: Final = re.compile("cost|revenue|amount|tokens$")
-_HEADER: Final = "# Written by `evidence import`. Check the control, and each metric's goal; see docs/flag-files.md.\n"
+
+@dataclass(slots=True)
+class FieldProfile:
+    """What the data of one field of an outcome contains."""
+
+    is_binary: bool = True
+    repeats: bool = False
+    """Whether some unit has several values."""
+    varies: bool = False
+    """Whether some unit has different values."""
+    goal: Goal | None = None
+    """The one that its values settle."""
+    difference: Callable[[], str | None] | None = None
+    """Says how it differs between the variations, if it does. None if that cannot be tested."""
 
 
 @dataclass(slots=True)
 class Profile:
     """What the data of one flag contains."""
 
-    variations: set[str] = field(default_factory=set)
-    is_binary: dict[tuple[str, str], bool] = field(default_factory=dict)
-    """By event and field: whether all values are 0 or 1."""
+    variations: Counter[str] = field(default_factory=Counter)
+    fields: dict[tuple[str, str], FieldProfile] = field(default_factory=dict)
+    """By event and field."""
     span: int = 0
     """The longest time between the first and last event of a unit, in µs."""
     experiment_key: str | None = None
 
-    def note_field(self, event: str, name: str, *, is_binary: bool) -> None:
-        self.is_binary[event, name] = is_binary and self.is_binary.get((event, name), True)
+
+class Starter(NamedTuple):
+    """A flag file that is not written yet. Where it has questions, it holds guesses."""
+
+    contract: Contract
+    questions: Sequence[Question]
+    metrics: Sequence[MetricChoice]
+    """Its metrics as options."""
 
 
-@dataclass(frozen=True, slots=True)
-class Choices:
-    """What the user has said about the test."""
+@dataclass(frozen=True)
+class _Metric:
+    """A field to compare. Its goal and aggregate are None while they are open."""
 
-    control: str | None = None
-    metrics: Mapping[str, Goal | None] = field(default_factory=dict)
-    """By field; the first one is primary."""
-    attributes: tuple[str, ...] = ()
+    event: str
+    name: str
+    profile: FieldProfile
+    choice: MetricChoice
+
+    @property
+    def goal(self) -> Goal | None:
+        return self.choice.goal or self.profile.goal or sense_of(self.name).goal
+
+    @property
+    def aggregate(self) -> PerUnit | None:
+        profile, usual = self.profile, sense_of(self.name).aggregate
+        if self.choice.aggregate:
+            return self.choice.aggregate
+        if profile.is_binary and usual != "sum" and (usual == "any" or not profile.varies):
+            return "any"
+        if usual == "any":
+            usual = None
+        if not profile.repeats:
+            return usual or "mean"
+        return None if usual == "sum" and not profile.varies else usual  # each row may repeat the unit's total
+
+    @cached_property
+    def difference(self) -> str | None:
+        return self.profile.difference() if self.profile.difference else None
+
+    @property
+    def may_differ(self) -> bool:
+        return self.profile.difference is None or self.difference is not None
+
+    def definition(self, window: str) -> dict[str, str]:
+        aggregate = self.aggregate or "mean"
+        kind = "proportion" if self.profile.is_binary and aggregate not in {"sum", "mean"} else "mean"
+        shape = {"kind": kind, "aggregate": aggregate, "window": window, "goal": self.goal or "increase"}
+        return {"event": self.event, "field": self.name, **shape}
 
 
-def starter_contract(flag_key: str, profile: Profile, choices: Choices, directory: Path) -> Contract:
-    """Return a contract for a new file in the directory, without writing it."""
+def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path) -> Starter:
+    """Return the contract for a new file, without saving it."""
     variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # those are bad rows
     if not 1 < len(variations) <= MOST_VARIATIONS:
         found = shortened(", ".join(variations), QUOTED_LENGTH) or "none"
@@ -68,86 +114,148 @@ def starter_contract(flag_key: str, profile: Profile, choices: Choices, director
             f"a test needs 2 to {MOST_VARIATIONS} variations, and the data has {found}; check --variation"
         )
 
-    control = choices.control or next(filter(_CONTROL.fullmatch, variations), variations[0])
-    if control not in variations:
-        raise SettingsError(f"--control {control} is not a variation; use one of {', '.join(map(cite, variations))}")
+    metrics = _choose_metrics(profile, choices)
+    options = [metric.choice for metric in metrics]
+    questions = [*_metric_questions(metrics, options)]
+    control = _chosen_control(choices.control, variations) or control_of(variations)
+    if control is None:
+        by_size = sorted(variations, key=lambda name: -profile.variations[name])
+        control = by_size[0]
+        questions.insert(
+            0, Question("Which variation is the control?", [Answer(Choices(control=name)) for name in by_size])
+        )
 
     experiment: dict[str, Any] = {"key": profile.experiment_key or f"{flag_key}_test", "control": control}
     if choices.attributes:
         experiment["attributes"] = [*choices.attributes]
-    experiment |= _metrics(profile, choices)
+    experiment |= _define(metrics, profile.span, is_settled=not questions)
     flag = {"key": flag_key, "type": "json", "variations": {name: {} for name in variations}}
 
     text = io.StringIO()
+    text.writelines(f"{_OPEN}{safe(question.text)}\n" for question in questions)
     yaml = YAML()
     yaml.default_flow_style = None
     yaml.width = 1_000
     yaml.dump({"flag": flag, "experiment": experiment}, text)
-    file = directory / f"{snake_case(flag_key) or 'flag'}.yaml"
-    if file.exists():
-        raise SettingsError(f"{file} is another flag's file; choose a different --flag")
-    return load_contract(_HEADER + text.getvalue(), str(file), is_new=True)
+    return Starter(load_contract(_signed(text.getvalue()), str(file), is_new=True), questions, options)
 
 
-def save(contract: Contract) -> str:
-    """Write the file of a starter contract, and say what it assumes."""
+def is_starter(contract: Contract) -> bool:
+    return contract.text.startswith(_HEADER.partition("(")[0])
+
+
+def is_unedited(contract: Contract) -> bool:
+    """Return whether a file is a starter as it was written. An edited one is the user's word, guesses included."""
+    return contract.text == _signed(contract.text.partition("\n")[2])
+
+
+def has_guesses(contract: Contract) -> bool:
+    return is_unedited(contract) and f"\n{_OPEN}" in contract.text
+
+
+def save(starter: Starter) -> str:
+    """Write the file, and say what it holds."""
+    contract = starter.contract
     file = Path(contract.file)
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(contract.text, encoding="utf-8")
     except OSError as error:
         raise SettingsError(f"cannot write {file}: {error.strerror}; set EVIDENCE_FLAGS to another folder") from None
+    if starter.questions:
+        return f"Wrote {file}, with guesses that decide nothing."
 
     others = ", ".join(name for name in contract.variations if name != contract.control)
     lines = [
-        f"Wrote {file}. If an assumption is wrong, edit it and import again:",
+        f"Wrote {file}. To change it, import again with options, or edit it:",
         f"  compare {others} with {contract.control}, over {elapsed(contract.window_us)} from each unit's first row",
     ]
-    roles = {"primary": "primary metric", "guardrail": "guardrail", "other": "reported only"}
     for metric in contract.fact_metrics:
-        lines.append(f"  {metric.name} should {metric.goal} ({roles[metric.role]}; {metric.aggregate} per unit)")  # noqa: PERF401
+        if metric.role == "other":
+            lines.append(f"  {metric.name} is only reported, as its goal is unknown ({metric.aggregate} per unit)")
+        else:
+            role = "primary metric" if metric.role == "primary" else metric.role
+            lines.append(f"  {metric.name} should {metric.goal} ({role}; {metric.aggregate} per unit)")
     return "\n".join(lines)
 
 
-def _metrics(profile: Profile, choices: Choices) -> dict[str, Any]:
-    """Define the metrics. One whose direction is unknown is no guardrail."""
-    window = next((window for window in _WINDOWS if parse_duration(window) > profile.span), _WINDOWS[-1])
-    metrics: dict[str, object] = {}
-    guardrails = []
-    for (event, title), goal in _choose_fields(profile, choices).items():
-        name = snake_case(title)
-        if name in metrics:
-            name = f"{snake_case(event)}_{name}"
-
-        shape = {"kind": "mean", "aggregate": "sum" if _ADDS_UP.search(name) else "mean"}
-        if profile.is_binary[event, title]:
-            shape = {"kind": "proportion", "aggregate": "any"}
-        if goal and metrics:
-            guardrails.append(name)
-        metrics[name] = {"event": event, "field": title, **shape, "window": window, "goal": goal or "increase"}
-
-    if not metrics:
-        raise SettingsError("the data has no numbers to compare; name a column with --metric")
-    return {"metrics": metrics, "primaryMetric": next(iter(metrics)), "guardrailMetrics": guardrails}
+def _signed(body: str) -> str:
+    return f"{_HEADER.format(hashlib.sha256(body.encode()).hexdigest()[:8])}\n{body}"
 
 
-def _choose_fields(profile: Profile, choices: Choices) -> dict[tuple[str, str], Goal | None]:
-    """Return the fields to compare with their goals, the primary one first: by default, a kind of success."""
-    goals = {key: _usual_goal(key[1]) for key in profile.is_binary}
-    if not choices.metrics:
-        order = sorted(
-            goals, key=lambda key: (goals[key] != "increase", not profile.is_binary[key], goals[key] is None)
-        )
-        return {key: goals[key] for key in order}
+def _chosen_control(chosen: str | None, variations: Sequence[str]) -> str | None:
+    if chosen is None or chosen in variations:
+        return chosen
+    for name in variations:
+        if name.casefold() == chosen.casefold():
+            return name
+    raise SettingsError(f"--control {chosen} is not a variation; use one of {', '.join(map(cite, variations))}")
 
-    chosen = {}
-    for title, goal in choices.metrics.items():
-        keys = [key for key in goals if snake_case(key[1]) == snake_case(title)]
+
+def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
+    """Return the fields to compare, the primary one first: by default, a kind of success."""
+    ignored = {*map(snake_case, choices.ignored)}
+    metrics = []
+    for choice in choices.metrics:
+        keys = [key for key in profile.fields if snake_case(key[1]) == snake_case(choice.field)]
         if not keys:
-            raise SettingsError(f"--metric {title} is not in the data; check its name")
-        chosen[keys[0]] = goal or goals[keys[0]]
-    return chosen
+            raise SettingsError(f"--metric {choice.field} is not in the data; check its name")
+        metrics.append(_Metric(*keys[0], profile.fields[keys[0]], choice))
+
+    if not choices.metrics:
+        for (event, name), found in profile.fields.items():
+            if snake_case(name) not in ignored:
+                metrics.append(_Metric(event, name, found, MetricChoice(name)))
+        ranks: dict[Goal | None, int] = {"increase": 0, None: 1, "decrease": 2}
+        metrics.sort(key=lambda metric: (ranks[metric.goal], not metric.profile.is_binary))
+        if metrics and metrics[0].goal is None:
+            metrics.sort(key=lambda metric: metric.goal is None and not metric.may_differ)
+    if not metrics:
+        raise SettingsError("the data has no numbers to compare; name a column with --metric COLUMN=VALUE:GOAL")
+    return metrics
 
 
-def _usual_goal(title: str) -> Goal | None:
-    return next((goal for words, goal in _GOALS if re.search(f"(^|_)({words})", snake_case(title))), None)
+def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice]) -> Iterator[Question]:
+    """Yield what is open of the metrics that matter.
+
+    One of unknown goal does not, if it shows no difference and a known measure of success decides.
+    """
+    has_success = metrics[0].goal == "increase" or metrics[0].choice.goal is not None
+    for metric in metrics:
+        if metric.goal is None and has_success and not metric.may_differ:
+            continue
+        column, value = metric.choice.column, metric.choice.value
+        if metric.goal is None:
+            goals: Sequence[Goal] = ("increase", "decrease") if value else ("decrease", "increase")
+            changes = [Choices(metrics=(MetricChoice(column, goal, None, value),)) for goal in goals]
+            changes += [Choices(ignored=(column,))] if len(metrics) > 1 else []
+            figures = f" It differs: {metric.difference}." if metric.difference else ""
+            text = f"Should {cite(metric.name)} decrease or increase?{figures}"
+            yield Question(text, [Answer(change, options) for change in changes])
+        if metric.aggregate is None:
+            aggregates: Sequence[PerUnit] = (
+                ("mean", "any", "all", "last") if metric.profile.is_binary else ("sum", "mean", "max", "last")
+            )
+            changes = [Choices(metrics=(MetricChoice(column, None, aggregate, value),)) for aggregate in aggregates]
+            text = f"A unit has several rows. How do their values of {cite(metric.name)} combine?"
+            yield Question(text, [Answer(change, options) for change in changes])
+
+
+def _define(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:
+    """Return the metrics and rules of the experiment. A metric of unknown goal is no guardrail."""
+    window = next((window for window in _WINDOWS if parse_duration(window) > span), _WINDOWS[-1])
+    definitions: dict[str, object] = {}
+    guardrails = []
+    for metric in metrics:
+        name = snake_case(metric.name)
+        if name in definitions:
+            name = f"{snake_case(metric.event)}_{name}"
+        if metric.goal and definitions:
+            guardrails.append(name)
+        definitions[name] = metric.definition(window)
+
+    primary = next(iter(definitions))
+    defined = {"metrics": definitions, "primaryMetric": primary, "guardrailMetrics": guardrails}
+    if is_settled:  # a rule on a guess could roll a flag back
+        defined["rollbackWhen"] = {"worse_than_control": {"metric": primary, "worseBy": "10%"}}
+    return defined

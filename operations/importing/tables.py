@@ -1,19 +1,28 @@
-"""Turns each row of a table into an exposure and its outcomes, with IDs that are the same in every import."""
+"""Turns each row of a table into an exposure and its outcomes, with IDs that are the same in every import.
+
+SQL reads the cells in their notation. The entries of a source file, as the relay has them, then make the events.
+"""
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final
 
-from contracts.errors import UnreadableTable
-from contracts.flags import DIMENSIONS, Contract, Metric, serving, unit_kind
+import msgspec
+
+from contracts.columns import Kind
+from contracts.flags import Contract, Metric, unit_kind
 from contracts.limits import MESSAGE_LENGTH
+from contracts.mapping import SourceMapping
+from contracts.source_files import ATTRIBUTE, EventEntry
 from contracts.text import shortened
 from contracts.times import format_time, parse_time
-from operations.importing.columns import TableLayout, snake_case
-from operations.importing.spool import Spool
-from operations.importing.starter import MOST_VARIATIONS, Profile
+from operations.importing.columns import TableLayout
+from operations.importing.names import NO_FAILURE, snake_case
+from operations.importing.spool import SkippedRow, Spool, Spooled
+from operations.importing.variations import lookup, no_variation
 from sinks.files.cells import END_OF_DAY, is_midnight
 from sinks.files.delimited import BadRow, Reject
 from sinks.files.sheets import Column
@@ -24,30 +33,8 @@ OUTCOME: Final = "imported_outcome"
 
 _EXPOSURE: Final = "imported_exposure"
 _UNDATED: Final = parse_time("2026-01-01T00:00:00Z")  # fixed, so that a repeated import has the same events
-_NO_FAILURE: Final = "0|false|f|no|n|ok|success|2[0-9][0-9]"
-_MOST_NAMES: Final = 1_000
 
-
-def profile_tables(layouts: Sequence[TableLayout]) -> Profile:
-    profile = Profile()
-    for layout in layouts:
-        sheet = layout.sheet
-        profile.variations.update(_variation_names(layout, MOST_VARIATIONS + 1))
-        for title, number in layout.numbers.items():
-            [(is_binary,)] = sheet.select(f"bool_and({number.value} IN (0, 1))")
-            profile.note_field(OUTCOME, title, is_binary=bool(is_binary))
-
-        if {"unit", "time"} <= layout.roles.keys():
-            times = (
-                f"(SELECT {layout.value('unit')} AS unit, epoch_us({layout.value('time')}) AS time FROM {sheet.rows})"
-            )
-            spans = f"(SELECT max(time) - min(time) AS span FROM {times} WHERE unit IS NOT NULL GROUP BY unit)"
-            [(span,)] = replace(sheet, rows=spans).select("max(span)")
-            profile.span = max(profile.span, span or 0)
-
-    if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
-        raise _no_variation(layouts[0])
-    return profile
+Skip = Callable[[SkippedRow], None]
 
 
 def outcome_metrics(contract: Contract) -> list[Metric]:
@@ -60,7 +47,41 @@ class TableImport:
 
     layout: TableLayout
     contract: Contract
+    variations: Mapping[str, str]
+    """The flag's variations by the names in the table."""
     attributes: Sequence[str]
+
+    @property
+    def is_exposed(self) -> bool:
+        """Whether its rows say what was assigned; otherwise they are outcomes of known units."""
+        return "variation" in self.layout.roles or bool(self.variations)
+
+    @property
+    def variation(self) -> str:
+        """A row's variation in SQL; NULL if the flag has none of that name."""
+        return lookup(self.layout.variation, self.variations)
+
+    @cached_property
+    def read_numbers(self) -> set[str]:
+        """The numbers that metrics read."""
+        return set(filter(None, map(self._number_of, outcome_metrics(self.contract))))
+
+    @cached_property
+    def attribute_columns(self) -> dict[str, Column]:
+        units = filter(None, (metric.unit for metric in self.contract.all_metrics))
+        names = {snake_case(name): name for name in (*self.attributes, *units, *(self.contract.attributes or ()))}
+        return {
+            names[snake_case(column.title)]: column
+            for column in self.layout.sheet.columns
+            if snake_case(column.title) in names
+        }
+
+    @property
+    def unused(self) -> list[Column]:
+        """The columns that no metric reads, and that are no attribute."""
+        used = {self.layout.numbers[name].reading.column for name in self.read_numbers}
+        used.update(self.attribute_columns.values())
+        return [column for column in self.layout.others if column not in used]
 
     def describe(self) -> Iterator[str]:
         """Say how the table is read."""
@@ -72,83 +93,94 @@ class TableImport:
         if "time" not in roles:
             yield f"  no time column (--time): all rows are dated {format_time(self._default_time)[:10]}"
         if "variation" not in roles:
-            meaning = "the file's name is the variation" if self._is_exposed else "rows are outcomes of known units"
+            meaning = "the file's name is the variation" if self.is_exposed else "rows are outcomes of known units"
             yield f"  no variation column (--variation): {meaning}"
-        used = {reading.column for reading in (*roles.values(), *self.layout.numbers.values())}
-        used.update(self._attribute_columns().values())
-        if ignored := [column.title for column in self.layout.sheet.columns if column.title and column not in used]:
-            yield f"  ignored columns (--metric, --attribute): {shortened(', '.join(ignored), MESSAGE_LENGTH)}"
-        if unfed := [metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None]:
+        if respelt := [f"{cite(name)} is {known}" for name, known in self.variations.items() if name != known]:
+            yield f"  variations: {shortened(', '.join(respelt), MESSAGE_LENGTH)}"
+        if unused := [column.title for column in self.unused if column.title]:
+            yield f"  unused columns (--metric, --attribute): {shortened(', '.join(unused), MESSAGE_LENGTH)}"
+        if unfed := [metric.name for metric in outcome_metrics(self.contract) if self._number_of(metric) is None]:
             yield f"  no column for the metrics: {', '.join(unfed)}"
 
-    def spool(self, spool: Spool, reject: Reject) -> None:
-        if not self._is_exposed and not {"unit", "time"} <= self.layout.roles.keys():
-            raise _no_variation(self.layout)
+    def spool(self, spool: Spool, skip: Skip, lose_cell: Reject) -> None:
+        """Add the events. A row is skipped if its unit, variation or time is bad; a bad number only loses its value."""
+        if not self.is_exposed and not {"unit", "time"} <= self.layout.roles.keys():
+            raise no_variation(self.layout)
 
-        self._parse_rows(" AND ".join(["true", *self._check_cells(reject)]))
-        if self._is_exposed:
-            spool.add_query(self._events("exposure", _EXPOSURE, self._exposure_fields()))
+        is_good = " AND ".join(["true", *self._skip_rows(skip)])
+        self._report_cells(is_good, lose_cell)
+        self._parse_rows(is_good)
+        if self.is_exposed:
+            spool.add(self._events(self._exposure(), "true", skip))
         for event, fields in self._outcome_fields().items():
-            spool.add_query(f"{self._events('outcome', event, fields)} WHERE {self._happened(event, fields)}")
+            spool.add(self._events(self._entry("outcome", event, fields), self._happened(event, fields), skip))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
-
-    @cached_property
-    def _variations(self) -> dict[str, str]:
-        """The flag's variations by the names in the table, which may be what a variation serves."""
-        routes = self.contract.variations
-        variations = {}
-        for name in _variation_names(self.layout, _MOST_NAMES):
-            by_model = [key for key, route in routes.items() if route.model_pattern and route.accepts_model(name)]
-            matches = [name] if name in routes else serving(self.contract, name) or by_model
-            if len(matches) == 1:
-                variations[name] = matches[0]
-        return variations
-
-    @property
-    def _is_exposed(self) -> bool:
-        return "variation" in self.layout.roles or bool(self._variations)
 
     @property
     def _default_time(self) -> int:
         return dict(self.contract.states).get("ab", _UNDATED)
 
-    def _column_of(self, metric: Metric) -> str | None:
-        """Return the number that a metric reads: in the column named as its field, or else as the metric."""
-        cells = {snake_case(title): number.column.cell for title, number in self.layout.numbers.items()}
-        return cells.get(snake_case(metric.field or metric.event)) or cells.get(snake_case(metric.name))
+    @cached_property
+    def _cells(self) -> dict[str, str]:
+        """The column of `parsed` for each number."""
+        return {name: f"n{place}" for place, name in enumerate(sorted(self.layout.numbers, key=snake_case))}
 
-    def _check_cells(self, reject: Reject) -> Iterator[str]:
+    def _number_of(self, metric: Metric) -> str | None:
+        """Return the number that a metric reads: the one named as its field, or else as the metric."""
+        names = {snake_case(name): name for name in self.layout.numbers}
+        return names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
+
+    def _skip_rows(self, skip: Skip) -> Iterator[str]:
         """Report the bad rows, and yield conditions that exclude them."""
-        read = {*map(self._column_of, outcome_metrics(self.contract))}
-        required = [reading for role, reading in self.layout.roles.items() if role in {"unit", "variation", "time"}]
-        numbers = [number for number in self.layout.numbers.values() if number.column.cell in read and number.misfits]
-
-        for reading in (*required, *numbers):
-            cell = reading.column.cell
-            is_bad = f"{reading.value if reading.misfits else cell} IS NULL"
-            if reading in numbers:
-                is_bad += f" AND {cell} IS NOT NULL"
-            empty = f"the column {cite(reading.column.title)} is empty"
-            for batch in self.layout.sheet.batches(f"file, line, {cell}::VARCHAR", f"WHERE {is_bad}"):
-                for file, line, text in zip(*batch.to_pydict().values(), strict=True):
-                    reject(BadRow(file, line, empty if text is None else reading.complaint(text)))
+        layout = self.layout
+        known = f"{self.variation}, {layout.value('unit')}::VARCHAR, epoch_us({layout.value('time')}::TIMESTAMPTZ)"
+        kind: Kind = "exposure" if self.is_exposed else "outcome"
+        for role in ("unit", "time", "variation"):
+            reading = layout.roles.get(role)
+            if role == "variation" and self.is_exposed:
+                cell, is_bad = layout.variation, f"{self.variation} IS NULL"
+            elif reading is not None:
+                cell = reading.column.cell
+                is_bad = f"{reading.value if reading.misfits else cell} IS NULL"
+            else:
+                continue
+            for batch in layout.sheet.batches(f"file, line, {cell}::VARCHAR, {known}", f"WHERE {is_bad}"):
+                for file, line, text, *names in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+                    if reading is not None and text is None:
+                        reason = f"the column {cite(reading.column.title)} is empty"
+                    elif reading is None or role == "variation":
+                        reason = f"the flag {self.contract.flag_key} has no variation {cite(text)}"
+                    else:
+                        reason = reading.complaint(text)
+                    skip(SkippedRow(BadRow(file, line, reason), kind, *names))
             yield f"NOT ({is_bad})"
+
+    def _report_cells(self, is_good: str, lose_cell: Reject) -> None:
+        for name in sorted(self.read_numbers):
+            reading = self.layout.numbers[name].reading
+            cell = reading.column.cell
+            is_lost = f"WHERE {is_good} AND {cell} IS NOT NULL AND {reading.value} IS NULL"
+            for batch in self.layout.sheet.batches(f"file, line, {cell}::VARCHAR", is_lost) if reading.misfits else ():
+                for file, line, text in zip(*batch.to_pydict().values(), strict=True):
+                    lose_cell(BadRow(file, line, reading.complaint(text)))
 
     def _parse_rows(self, is_good: str) -> None:
         """Create the table `parsed`. A row's ID is a hash of its values, numbered among equal rows of its file."""
         layout = self.layout
-        numbers = sorted(layout.numbers.values(), key=lambda number: snake_case(number.column.title))
+        failed = f"coalesce(NOT regexp_full_match(lower({layout.value('failed')}), '{NO_FAILURE}'), false)"
         columns = [
             f"{layout.value('unit')}::VARCHAR AS unit",
-            f"{layout.variation if self._is_exposed else 'NULL::VARCHAR'} AS named",
+            f"{layout.variation if self.is_exposed else 'NULL::VARCHAR'} AS named",
+            f"{self.variation} AS variation",
             f"epoch_us({self._time()}) AS time",
-            f"{layout.value('model')}::VARCHAR AS model",
-            f"NOT regexp_full_match(lower({layout.value('failed')}), '{_NO_FAILURE}') AS failed",
-            f"{self._attributes()} AS attributes",
-            *(f"nullif(nullif({number.value}, 'inf'), '-inf') AS {number.column.cell}" for number in numbers),
+            f"nullif({layout.value('model')}::VARCHAR, {self.variation}) AS model",
+            f"{failed} AS failed",
+            *(f"{column.text} AS a{place}" for place, column in enumerate(self.attribute_columns.values())),
         ]
         content = ["unit", "named", "time"]
-        content += [f"{literal(snake_case(number.column.title))} || '=' || {number.column.cell}" for number in numbers]
+        for name, cell in self._cells.items():
+            columns.append(f"nullif(nullif({layout.numbers[name].reading.value}, 'inf'), '-inf') AS {cell}")
+            content.append(f"{literal(snake_case(name))} || '=' || {cell}")
         if "unit" not in layout.roles and not self._has_times_of_day():  # equal rows of two files are different units
             cells = ", ".join(column.cell for column in layout.sheet.columns)
             [(fingerprint,)] = layout.sheet.select(f"sum(md5_number_lower(concat_ws('|', {cells})))")
@@ -157,8 +189,7 @@ class TableImport:
         layout.sheet.connection.execute(f"""
             CREATE TABLE parsed AS
             SELECT * EXCLUDE (digest),
-                digest || '-' || row_number() OVER (PARTITION BY file, digest ORDER BY line) AS row_id,
-                coalesce({_lookup("named", self._variations)}, named) AS variation
+                digest || '-' || row_number() OVER (PARTITION BY file, digest ORDER BY line) AS row_id
             FROM (
                 SELECT *, left(md5(concat_ws('|', {", ".join(content)})), 16) AS digest
                 FROM (SELECT file, line, {", ".join(columns)} FROM {layout.sheet.rows} WHERE {is_good})
@@ -167,7 +198,7 @@ class TableImport:
     def _time(self) -> str:
         """Return a row's time. The date of a separate outcome counts as its end, so that it follows its exposure."""
         time = self.layout.value("time", f"make_timestamptz({self._default_time})")
-        if self._is_exposed or self._has_times_of_day():
+        if self.is_exposed or self._has_times_of_day():
             return time
         return f"{time} + {END_OF_DAY}"
 
@@ -177,45 +208,26 @@ class TableImport:
             return False
         return bool(self.layout.sheet.select("line", f"WHERE NOT {is_midnight(time.column.cell, time.value)} LIMIT 1"))
 
-    def _attribute_columns(self) -> dict[str, Column]:
-        units = filter(None, (metric.unit for metric in self.contract.all_metrics))
-        names = {snake_case(name): name for name in (*self.attributes, *units, *(self.contract.attributes or ()))}
-        columns = {}
-        for column in self.layout.sheet.columns:
-            if name := names.get(snake_case(column.title)):
-                columns[name] = column
-        return columns
-
-    def _attributes(self) -> str:
-        cells = {name: f"{column.cell}::VARCHAR" for name, column in self._attribute_columns().items()}
-        return f"json_merge_patch('{{}}', {_json(cells)})" if cells else "NULL::JSON"  # without the empty ones
-
-    def _exposure_fields(self) -> dict[str, str]:
-        """Return what ran: the flag file's route, unless a column names the model."""
+    def _exposure(self) -> EventEntry:
+        """Return the entry for exposures. They say what ran, and whether it failed, only if a column does."""
+        fields = {f"{ATTRIBUTE}{name}": f"a{place}" for place, name in enumerate(self.attribute_columns)}
+        if "model" in self.layout.roles:
+            fields["modelRoute"] = "model"
+        if "failed" in self.layout.roles:
+            fields["failed"] = "failed"
         unit = self.layout.roles.get("unit")
         kind_of_unit = self.contract.unit or (unit and unit_kind(unit.column.title)) or "row"
-        fields = {
-            "assignmentUnit": literal(kind_of_unit),
-            "fallbackUsed": "false",
-            "failed": "failed",
-            "attributes": "attributes",
-        }
-        for dimension, wire_name in DIMENSIONS.items():
-            planned = {name: getattr(route, dimension) for name, route in self.contract.variations.items()}
-            fields[wire_name] = f"coalesce({_lookup('variation', planned)}, 'none')"
-        fields["modelRoute"] = f"coalesce(nullif(model, variation), {fields['modelRoute']})"
-        return fields
+        return self._entry("exposure", _EXPOSURE, fields, assignmentUnit=kind_of_unit)
 
     def _outcome_fields(self) -> dict[str, dict[str, str]]:
         """Return the numbers of each outcome. Those that no metric reads are kept for metrics that are added later."""
         events: dict[str, dict[str, str]] = {}
-        unread = {number.column.cell: title for title, number in self.layout.numbers.items()}
         for metric in outcome_metrics(self.contract):
-            if cell := self._column_of(metric):
-                events.setdefault(metric.event, {})[metric.field or metric.name] = cell
-                unread.pop(cell, None)
-        for cell, title in unread.items():
-            events.setdefault(OUTCOME, {})[title] = cell
+            if name := self._number_of(metric):
+                events.setdefault(metric.event, {})[metric.field or metric.name] = self._cells[name]
+        for name, cell in self._cells.items():
+            if name not in self.read_numbers:
+                events.setdefault(OUTCOME, {})[name] = cell
         return events
 
     def _happened(self, event: str, fields: Mapping[str, str]) -> str:
@@ -225,41 +237,31 @@ class TableImport:
                 return f"{fields[metric.name]} > 0"
         return f"coalesce({', '.join(fields.values())}) IS NOT NULL"
 
-    def _events(self, kind: str, event: str, fields: Mapping[str, str]) -> str:
-        flag_key = literal(self.contract.flag_key) if self._is_exposed else "NULL"
-        event_id = "row_id" if event in {_EXPOSURE, OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
-        body = {
-            "event": literal(event),
-            "eventId": "identity",
-            "flagKey": flag_key,
-            "unitId": "unit_id",
-            "variation": "variation",
-            "timestamp": "strftime(make_timestamp(time), '%Y-%m-%dT%H:%M:%S.%fZ')",
-        }
-        return f"""
-            SELECT file, line, '{kind}' AS kind, {flag_key} AS flag_key, coalesce(unit, row_id) AS unit_id, time,
-                {event_id} AS identity, {_json({**fields, **body})} AS value
-            FROM parsed"""
+    def _entry(self, kind: Kind, event: str, fields: Mapping[str, str], **constants: str) -> EventEntry:
+        paths = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
+        constants["event"] = event
+        if self.is_exposed:
+            paths["variation"] = "variation"
+            constants["flagKey"] = self.contract.flag_key
+        return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
 
+    def _events(self, entry: EventEntry, condition: str, skip: Skip) -> Iterator[Spooled]:
+        event = entry.set["event"]
+        identity = "row_id" if event in {_EXPOSURE, OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
+        rows = f"""(
+            SELECT *, {identity} AS identity, coalesce(unit, row_id) AS unit_id,
+                strftime(make_timestamp(time), '%Y-%m-%dT%H:%M:%S.%fZ') AS moment
+            FROM parsed WHERE {condition})"""
+        columns = ", ".join(dict.fromkeys(("file", "line", "time", *map(str, entry.fields.values()))))
+        mapping = SourceMapping([entry])
+        flag_key = entry.set.get("flagKey")
+        encode = msgspec.json.Encoder().encode
 
-def _variation_names(layout: TableLayout, most: int) -> list[str]:
-    """Return the most frequent names, among rows that have a unit and a time: a row of totals has none."""
-    cells = [reading.column.cell for role, reading in layout.roles.items() if role in {"unit", "time"}]
-    is_complete = " AND ".join(f"{cell} IS NOT NULL" for cell in ("name", *cells))
-    clauses = f"WHERE {is_complete} GROUP BY name ORDER BY count(*) DESC LIMIT {most}"
-    return [name for (name,) in layout.sheet.select(f"{layout.variation} AS name", clauses)]
-
-
-def _no_variation(layout: TableLayout) -> UnreadableTable:
-    titles = shortened(", ".join(column.title for column in layout.sheet.columns), MESSAGE_LENGTH)
-    fix = "name it with --variation, or import one file per variation"
-    return UnreadableTable(f"{layout.sheet.name} has no column for the variation among: {titles}; {fix}")
-
-
-def _lookup(column: str, values: Mapping[str, str | None]) -> str:
-    cases = [f"WHEN {literal(key)} THEN {literal(value)}" for key, value in values.items() if value]
-    return f"CASE {column} {' '.join(cases)} END" if cases else "NULL"
-
-
-def _json(fields: Mapping[str, str]) -> str:
-    return f"json_object({', '.join(f'{literal(name)}, {value}' for name, value in fields.items())})"
+        with closing(self.layout.sheet.connection.cursor()) as reader:  # the spool writes meanwhile
+            for row in replace(self.layout.sheet, connection=reader, rows=rows).records(columns):
+                file, line, time, unit_id = row["file"], row["line"], row["time"], row["unit_id"]
+                events, problem = mapping.apply(row, row["identity"], time)
+                if problem:
+                    skip(SkippedRow(BadRow(file, line, problem), entry.kind, row.get("variation"), unit_id))
+                for kind, fields in events:
+                    yield Spooled(file, line, kind, flag_key, event, unit_id, time, row["identity"], encode(fields))

@@ -5,7 +5,8 @@ notation, so that `13/06/2026` in one row settles what `06/07/2026` means in ano
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Final, Literal, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -15,12 +16,19 @@ from sinks.query.sql_text import literal
 Notations = Mapping[str, str]
 """Expressions by name; the first one is the standard notation."""
 
+DateOrder = Literal["day-first", "month-first"]
+
 END_OF_DAY: Final = "INTERVAL 86399999999 MICROSECOND"
 
+CURRENCY: Final = r"[A-Z]{0,2}[$€£¥₹₩]|USD|EUR|GBP|JPY|CHF|CAD|AUD|INR|CNY"
+
 _NULLS: Final = (
-    *("", "-", "--", "–", "—", ".", "null", "(null)", "<null>", "[null]", r"\n", r"\\n", "none", "nil", "undefined"),
-    *("nan", "nat", "na", "<na>", "n/a", "#n/a", "#nv", "#null!", "(blank)", "0000-00-00", "0000-00-00 00:00:00"),
+    *("", "-", "--", "–", "—", ".", "null", "(null)", "<null>", "[null]", r"\n", r"\\n", "undefined"),
+    *("nan", "nat", "<na>", "#n/a", "#nv", "#null!", "(blank)", "0000-00-00", "0000-00-00 00:00:00"),
 )
+_NULLS_OR_WORDS: Final = ("na", "n/a", "none", "nil")
+"""No value in place of an ID, a time or a number. As text, `NA` is a region, and `none` may be a variation."""
+
 _SPACES: Final = " \t\u00a0\u202f\u200b\x1a"
 _GROUPING: Final = " \u00a0\u202f''\u2019"  # between thousands, besides a dot or comma; escaped for SQL
 
@@ -59,16 +67,32 @@ class Meaning(NamedTuple):
     """Takes a cell and its SQL type; returns no notations if the type cannot have this meaning."""
 
 
-def clean(column: str) -> str:
-    """Return a text cell without surrounding spaces; NULL for the spellings of no value."""
-    text = f"trim({column}, '{_SPACES}')"
-    return f"CASE WHEN lower({text}) NOT IN ({', '.join(map(literal, _NULLS))}) THEN {text} END"
+def trimmed(column: str) -> str:
+    """Return a text cell without surrounding spaces; NULL if it is empty."""
+    return f"nullif(trim({column}, '{_SPACES}'), '')"
 
 
-def clean_array(cells: pa.Array) -> pa.Array:
-    """Do what `clean` does, in Arrow."""
+def values_and_words(cells: pa.Array, *, has_nulls: bool) -> tuple[pa.Array, pa.Array]:
+    """Return what `as_value` makes of cells, in Arrow, and the texts that it drops although they may be words.
+
+    In a format that has nulls of its own, that is any text but an empty one.
+    """
     texts = pc.utf8_trim(cells, _SPACES)
-    return pc.if_else(pc.is_in(pc.ascii_lower(texts), pa.array(_NULLS)), None, texts)
+    lower = pc.ascii_lower(texts)
+    values = pc.if_else(pc.is_in(lower, pa.array(_NULLS + _NULLS_OR_WORDS)), None, texts)
+    words = [*filter(None, _NULLS), *_NULLS_OR_WORDS] if has_nulls else _NULLS_OR_WORDS
+    return values, pc.if_else(pc.is_in(lower, pa.array(words)), texts, None)
+
+
+def as_value(text: str) -> str:
+    """Return a trimmed cell as an ID, time or number reads it: NULL for all spellings of no value."""
+    return f"CASE WHEN lower({text}) NOT IN ({', '.join(map(literal, _NULLS + _NULLS_OR_WORDS))}) THEN {text} END"
+
+
+def without_currency(cell: str, sign: str) -> str:
+    """Return a cell without this currency sign. Another sign stays, so that its amount is no number."""
+    pattern = rf"^(-?)\Q{sign}\E[{_SPACES}]?|[{_SPACES}]?\Q{sign}\E$"
+    return rf"regexp_replace({cell}, {literal(pattern)}, '\1')"
 
 
 def is_date(cell: str, sql_type: str) -> str:
@@ -107,6 +131,11 @@ def _times(cell: str, sql_type: str) -> Notations:
         "day first": f"coalesce({_local_time(cell, '%d/%m', './-')}, {_standard_time(cell)})",
         "month first": f"coalesce({_local_time(cell, '%m/%d', '/-')}, {_standard_time(cell)})",
     }
+
+
+def _ordered_times(order: DateOrder, cell: str, sql_type: str) -> Notations:
+    other = "month first" if order == "day-first" else "day first"
+    return {name: value for name, value in _times(cell, sql_type).items() if name != other}
 
 
 def _iso_time(cell: str) -> str:
@@ -183,3 +212,8 @@ def _is_number(sql_type: str) -> bool:
 ID: Final = Meaning("an exact ID", "text, with all its digits", _ids)
 TIME: Final = Meaning("an unambiguous time", "2026-06-07T10:15:30Z", _times)
 NUMBER: Final = Meaning("a number", "1234.5", _numbers)
+
+
+def time_in_order(order: DateOrder | None) -> Meaning:
+    """Return the meaning of times whose dates, such as `06/07/2026`, are known to begin with the day or the month."""
+    return TIME if order is None else TIME._replace(notations=partial(_ordered_times, order))

@@ -1,10 +1,11 @@
-"""Reads CSV and Parquet files as tables whose columns can be interpreted as IDs, times and numbers."""
+"""Reads CSV, JSON and Parquet files as tables whose columns can be interpreted as IDs, times and numbers."""
 # ruff: noqa: S608 - SQL is composed of names and texts that `quoted` or `literal` escaped
 
 import glob
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
@@ -13,10 +14,11 @@ import duckdb
 import pyarrow as pa
 
 from contracts.errors import UnreadableTable
-from contracts.limits import MESSAGE_LENGTH
+from contracts.limits import MESSAGE_LENGTH, TABLE_COLUMNS
 from contracts.text import safe, shortened
-from sinks.files.cells import NUMBER, Meaning, clean, clean_array
+from sinks.files.cells import CURRENCY, NUMBER, Meaning, as_value, trimmed, values_and_words, without_currency
 from sinks.files.delimited import BadRow, Csv, Reject, fold, refuse
+from sinks.files.json_rows import flatten, is_json, read_objects
 from sinks.files.listing import DataFile
 from sinks.files.text import cite, read_lines
 from sinks.query.session import configure
@@ -25,6 +27,9 @@ from sinks.storage import parallel
 
 _BATCH: Final = 20_000
 _CELLS: Final = 200_000
+_SUFFIXES: Final = ("", "_word")  # of the two columns that `values_and_words` gives
+_SAMPLE: Final = 1_000
+_FOLDER: Final = re.compile(r"/(\w+)=[^/]*(?=/)")
 
 
 class Column(NamedTuple):
@@ -34,6 +39,11 @@ class Column(NamedTuple):
     cell: str
     """Its name in the sheet's SQL."""
     sql_type: str
+
+    @property
+    def text(self) -> str:
+        """The cell as text in SQL. Unlike `cell`, it keeps words that may also mean no value, such as `NA`."""
+        return f"coalesce({self.cell}, {self.cell}_word)" if self.sql_type == "VARCHAR" else f"{self.cell}::VARCHAR"
 
 
 class Reading(NamedTuple):
@@ -53,7 +63,7 @@ class Reading(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """A CSV file, or Parquet files with one schema. Besides its columns, `rows` has `file` and `line`."""
+    """A CSV or JSON file, or Parquet files with one schema. Besides its columns, `rows` has `file` and `line`."""
 
     connection: duckdb.DuckDBPyConnection
     name: str
@@ -67,16 +77,23 @@ class Sheet:
     def select(self, columns: str, clauses: str = "") -> list[tuple[Any, ...]]:
         """Return the rows of a small query."""
         with _explained(self.name):
-            return [*self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").fetchall()]
+            return [*self.connection.execute(f"SELECT {columns} FROM {self.rows} {clauses}").fetchall()]
 
     def batches(self, columns: str, clauses: str = "") -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of any size."""
         with _explained(self.name):
             yield from self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").to_arrow_reader(_BATCH)
 
+    def records(self, columns: str) -> Iterator[dict[str, Any]]:
+        """Yield the same one by one, by the names of the columns."""
+        for batch in self.batches(columns):
+            names = batch.schema.names
+            for values in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+                yield dict(zip(names, values, strict=True))
+
     def interpret(self, column: Column, meaning: Meaning) -> Reading:
         """Choose the notation that fits most cells. Raises UnreadableTable if two fit as well and disagree."""
-        notations = meaning.notations(column.cell, column.sql_type)
+        notations = self.notations(column, meaning)
         if not notations:
             found = shortened(column.sql_type, MESSAGE_LENGTH)
             raise UnreadableTable(f"{self.name} has {found} in the column {cite(column.title)}, not {meaning.noun}")
@@ -92,6 +109,15 @@ class Sheet:
             for rival in rivals:
                 self._check_agreement(column, meaning, {best: notations[best], rival: notations[rival]})
         return Reading(column, meaning, notations[best], misfits[best])
+
+    def notations(self, column: Column, meaning: Meaning) -> Mapping[str, str]:
+        """Return the ways to read a column. Numbers may have the currency sign that most of the first cells have."""
+        cell = column.cell
+        if meaning is NUMBER and column.sql_type == "VARCHAR":
+            first = f"(SELECT {cell} FROM {self.rows} WHERE regexp_matches({cell}, '[1-9]') LIMIT {_SAMPLE})"
+            [(sign,)] = replace(self, rows=first).select(f"mode(regexp_extract({cell}, '{CURRENCY}'))")
+            cell = without_currency(cell, sign) if sign else cell
+        return meaning.notations(cell, column.sql_type)
 
     def read(self, title: str, meaning: Meaning) -> Reading:
         """Interpret a column of which every cell must fit."""
@@ -149,6 +175,9 @@ def read_sheets(
 
     sheets = [*_open_parquet(connection, parquet)]
     for number, file in enumerate(texts):
+        if is_json(file):
+            sheets += _load_json(connection, f"sheet_{number}", file, reject)
+            continue
         with closing(read_lines(file)) as lines, _explained(file.name):
             text = Csv(file.name, lines, titles)
             if not text.header:
@@ -176,15 +205,48 @@ def _load_csv(
     connection: duckdb.DuckDBPyConnection, table: str, text: Csv, places: Sequence[int], reject: Reject
 ) -> Sheet:
     columns = [Column(text.header[place].strip(), f"c{place}", "VARCHAR") for place in places]
-    names = [column.cell for column in columns]
-    connection.execute(f"CREATE TABLE {table} (line BIGINT, {', '.join(f'{name} VARCHAR' for name in names)})")
+    names = [column.cell + suffix for column in columns for suffix in _SUFFIXES]
+    connection.execute(
+        f"CREATE OR REPLACE TABLE {table} (line BIGINT, {', '.join(f'{name} VARCHAR' for name in names)})"
+    )
 
     rows = text.rows(reject)
     while batch := _next_batch(rows, len(text.header), places):
         connection.from_arrow(batch).insert_into(table)
 
-    source = f"(SELECT {literal(text.file)} AS file, * FROM {table})"
-    return Sheet(connection, text.file, source, columns, text.may_group_with_dots)
+    return Sheet(connection, text.file, _with_file(table, text.file), columns, text.may_group_with_dots)
+
+
+def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: Reject) -> Iterator[Sheet]:
+    """Yield the sheet of a file that has fields. Each path of a nested field is a column."""
+    connection.execute(f"CREATE OR REPLACE TABLE {table} (line BIGINT)")
+    columns: dict[str, Column] = {}
+    rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
+    while batch := [*islice(rows, _BATCH // 10)]:
+        titles = {title: None for _, cells in batch for title in cells}
+        if len(columns.keys() | titles) > TABLE_COLUMNS:
+            raise UnreadableTable(f"{file.name} has over {TABLE_COLUMNS:,} different fields; export fewer")
+        for title in titles:
+            if title not in columns:
+                columns[title] = Column(title, f"c{len(columns)}", "VARCHAR")
+                for suffix in _SUFFIXES:
+                    connection.execute(f"ALTER TABLE {table} ADD COLUMN {columns[title].cell}{suffix} VARCHAR")
+
+        arrays = {"line": pa.array([line for line, _ in batch], pa.int64())}
+        for title, column in columns.items():
+            arrays |= _stored(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
+        connection.from_arrow(pa.table(arrays)).insert_into(table)
+    if columns:
+        yield Sheet(connection, file.name, _with_file(table, file.name), [*columns.values()])
+
+
+def _with_file(table: str, file: str) -> str:
+    return f"(SELECT {literal(file)} AS file, * FROM {table})"
+
+
+def _stored(cell: str, texts: Sequence[str | None], *, has_nulls: bool) -> dict[str, pa.Array]:
+    arrays = values_and_words(pa.array(texts, pa.string()), has_nulls=has_nulls)
+    return {cell + suffix: array for suffix, array in zip(_SUFFIXES, arrays, strict=True)}
 
 
 def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, places: Sequence[int]) -> pa.Table:
@@ -193,8 +255,10 @@ def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, places: Seque
     for line, row in islice(rows, _CELLS // width):
         lines.append(line)
         cells += row[:width]
-    columns = {str(place): clean_array(pa.array(cells[place::width], pa.string())) for place in places}
-    return pa.table({"line": pa.array(lines, pa.int64()), **columns})
+    arrays = {"line": pa.array(lines, pa.int64())}
+    for place in places:
+        arrays |= _stored(f"c{place}", cells[place::width], has_nulls=False)
+    return pa.table(arrays)
 
 
 def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile]) -> Iterator[Sheet]:
@@ -210,15 +274,25 @@ def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFil
 
     for (names,) in groups:
         with _explained(names[0]):
-            source = f"read_parquet({_listed(names)}, filename = 'evidence file')"
+            source = f"read_parquet({_listed(names)}, filename = 'evidence file', hive_partitioning = false)"
             relation = connection.sql(f'SELECT * EXCLUDE ("evidence file") FROM {source}')
+
+        stored = zip(relation.columns, relation.types, strict=True)
+        found = {title: _parquet_cell(f"stored.{quoted(title)}", str(sql_type)) for title, sql_type in stored}
+        for key in _FOLDER.findall(f"/{names[0]}"):  # a folder such as day=2026-06-07 adds a column, but replaces none
+            if fold(key) not in map(fold, found):
+                folder = f"""url_decode(regexp_extract('/' || "evidence file", '.*/{key}=([^/]*)/', 1))"""
+                found[key] = trimmed(f"nullif({folder}, '__HIVE_DEFAULT_PARTITION__')"), "VARCHAR"
 
         columns = []
         cells = ['"evidence file" AS file', "file_row_number + 1 AS line"]
-        for place, (title, stored_type) in enumerate(zip(relation.columns, relation.types, strict=True)):
-            cell, sql_type = _parquet_cell(f"stored.{quoted(title)}", str(stored_type))
-            columns.append(Column(title, f"c{place}", sql_type))
-            cells.append(f"{cell} AS c{place}")
+        for place, (title, (cell, sql_type)) in enumerate(found.items()):
+            column = Column(title, f"c{place}", sql_type)
+            columns.append(column)
+            if sql_type == "VARCHAR":
+                cells += [f"{cell} AS {column.cell}_word", f"{as_value(cell)} AS {column.cell}"]
+            else:
+                cells.append(f"{cell} AS {column.cell}")
 
         sheet = Sheet(connection, names[0], f"(SELECT {', '.join(cells)} FROM {source} AS stored)", columns)
         if sheet.select("line", "LIMIT 1"):  # writers give files without rows any schema
@@ -229,9 +303,9 @@ def _parquet_cell(column: str, sql_type: str) -> tuple[str, str]:
     """Return a cell with NULL for no value, and its type."""
     match sql_type:
         case "BLOB":
-            return clean(f"decode({column})"), "VARCHAR"
+            return trimmed(f"decode({column})"), "VARCHAR"
         case "VARCHAR" | '"NULL"':
-            return clean(f"{column}::VARCHAR"), "VARCHAR"
+            return trimmed(f"{column}::VARCHAR"), "VARCHAR"
         case "FLOAT" | "DOUBLE":
             return f"CASE WHEN NOT isnan({column}) THEN {column} END", sql_type
         case _:

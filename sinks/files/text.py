@@ -33,6 +33,16 @@ def read_lines(file: DataFile) -> Generator[str, None, None]:
             raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
 
 
+def read_pieces(file: DataFile) -> Generator[str, None, None]:
+    """Yield the text in pieces of any length, for formats that have no lines."""
+    with file.open() as stream, _decode(file.name, stream) as text:
+        try:
+            yield text.read(1).removeprefix("\ufeff")
+            yield from iter(partial(text.read, LINE_LENGTH), "")
+        except UnicodeError:
+            raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
+
+
 def cite(value: object) -> str:
     """Return a value for an error message: quoted, escaped and short."""
     return shortened(repr(str(value)), QUOTED_LENGTH)

@@ -18,7 +18,8 @@ from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
 from operations.relay.reading import read_ranges
 from operations.relay.relay import Relay
-from operations.relay.retry import Retry
+from operations.relay.retry import Retry, retire
+from operations.status import look
 from pipeline.clock import Clock
 from pipeline.read.relay_progress import count_relay_dead_letters, read_relay_progress, relay_dead_letter_topic
 from pipeline.read.topics import await_brokers, offsets_of
@@ -201,6 +202,42 @@ def test_relays_share_partitions_and_follow_their_files(relayed):
         until(lambda: len(relayed.units()) == 51)
         until(lambda: [source.topic for source in relayed.progress().sources] == [second])
     assert len(relayed.read(relayed.settings.outcomes_topic)) == 51
+
+
+def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
+    deployment = relayed.deployment
+    topic = relayed.source("calls", CALLS.replace("call}", "[call, view]}", 1), partitions=1)
+    relayed.publish(topic, [call(0, type="view"), call(0, days_ago=9.9)])
+
+    # The relay stops after the exposure, ten days ago. Meanwhile services publish today's events themselves.
+    monkeypatch.setattr(relay_module, "BATCH", 1)
+    stop = threading.Event()
+    relay = Relay(relayed.settings, stop)
+    monkeypatch.setattr(stop, "is_set", lambda: relay.publisher.tally(topic).records > 0)
+    relay.run()
+    producer = deployment.producer()
+    for number in range(1, 9):
+        event = {
+            "event": "e",
+            "flagKey": "route",
+            "assignmentUnit": "user",
+            "unitId": f"u{number}",
+            "variation": "control",
+        }
+        producer.produce(relayed.settings.exposures_topic, json.dumps(event), event["unitId"])
+    producer.flush(30)
+
+    deployment.read_to_end()
+    assert deployment.facts() == []
+    status = look(relayed.settings, Clock().now())
+    assert status.problems[0].text.startswith(f"The relay is 10 d behind in {topic}: 1 records wait")
+
+    relayed.relay_to_end()
+    deployment.read_to_end()
+    assert [(fact["unit_id"], fact["outcomes"]) for fact in deployment.facts()] == [("u0", 1)]
+
+    retire(relayed.settings)
+    assert relayed.progress() is None
 
 
 def test_the_guide_leads_from_a_topic_to_a_readout(apache, settings_for, tmp_path):

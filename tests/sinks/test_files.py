@@ -3,6 +3,7 @@
 import csv
 import gzip
 import io
+import json
 import re
 from datetime import UTC, datetime
 
@@ -150,3 +151,33 @@ def test_an_error_in_a_flag_file_is_short_and_has_its_line(start):
     with pytest.raises(ContractError, match=r"flag\.yaml:2: ") as error:
         load_contract(f"flag:\n  key: {start}{'9' * 50_000}\n", "flag.yaml")
     assert len(str(error.value)) < 400
+
+
+@pytest.mark.parametrize(
+    "amounts", [("$0.5", "-$1,200.50", "0"), ("0,5 €", "-1.200,50 €", "0"), ("USD 0.5", "USD -1200.5", "0")]
+)
+def test_a_currency_sign_is_read(tmp_path, amounts):
+    rows = read_csv(tmp_path, "id;at;amount\n" + "".join(f"a;{TIME};{amount}\n" for amount in amounts))
+    assert rows["value"] == [0.5, -1200.5, 0]
+
+
+def test_a_second_currency_is_refused(tmp_path):
+    with pytest.raises(UnreadableTable, match="'€3' in the column 'amount' is not a number"):
+        read_csv(tmp_path, "id,at,amount\n" + "".join(f"a,{TIME},{amount}\n" for amount in ("$1", "$2", "€3")))
+
+
+def test_a_folder_adds_a_column_but_replaces_none(tmp_path):
+    folder = tmp_path / "amount=7" / "at=2026-06-07"
+    folder.mkdir(parents=True)
+    pq.write_table(refund(1).drop_columns("at"), folder / "a.parquet")
+    rows = read(tmp_path, "*/*/*.parquet")
+    assert (rows["value"], rows["event_time"][0].day) == ([1], 7)
+
+
+def test_a_json_array_may_be_longer_than_a_line(tmp_path):
+    rows = [{"id": "a", "at": TIME, "amount": number, "note": "], {" * 2_000} for number in range(600)]
+    (tmp_path / "r.json").write_text(json.dumps(rows))
+    assert read(tmp_path, "r.json")["value"] == [*range(600)]
+    (tmp_path / "r.json").write_text(json.dumps(rows[:3])[:-9])
+    with pytest.raises(UnreadableTable, match="element 3 is not valid JSON"):
+        read(tmp_path, "r.json")

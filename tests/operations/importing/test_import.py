@@ -3,7 +3,6 @@
 import json
 import random
 from collections import Counter
-from contextlib import closing
 
 import pyarrow.csv
 import pyarrow.parquet as pq
@@ -11,11 +10,8 @@ import pytest
 
 from contracts.errors import SettingsError, UnreadableTable, WrongLake
 from contracts.flags import load_contract
-from operations.importing.job import Import, ImportRequest
-from operations.importing.starter import Choices
-from pipeline.settings import Settings
-from sinks.views import connect
 from tests.commands import environment, run
+from tests.operations.importing.user import tickets
 from tests.pipeline.lab import exposure, outcome, unit_event
 
 HEADER = "user_id,created_at,variant,cost"
@@ -29,30 +25,6 @@ experiment:
     reopened: {event: reopen, kind: proportion, aggregate: happened, window: 1d, goal: decrease}
     refund: {event: refund, field: amount, kind: mean, aggregate: sum, missing: 0, window: 1d, goal: decrease}
 """
-
-
-class User:
-    """Someone with files in a folder."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        self.notes = []
-        self.settings = Settings(lake=str(folder / "lake"), flags=folder / "flags")
-
-    def imports(self, name, *lines, local=True, **options):
-        if lines:
-            (self.folder / name).write_text("\n".join(lines))
-        request = ImportRequest([str(self.folder / name)], local, **options)
-        return Import(self.settings, request, self.notes.append, lambda *_: None).run()
-
-    def query(self, sql):
-        with closing(connect(self.settings.lake)) as lake:
-            return sorted(lake.sql(sql).fetchall())
-
-
-@pytest.fixture
-def user(tmp_path):
-    return User(tmp_path)
 
 
 def calls(count, day=7):
@@ -83,7 +55,7 @@ def test_a_second_file_may_be_older_than_the_first(user):
     newer, newer_costs = calls(100, day=19)
     older, older_costs = calls(100, day=7)
     user.imports("calls.csv", HEADER, *newer)
-    user.imports("older.csv", HEADER, *older)
+    user.imports("older.csv", HEADER, *older, flag="calls")
     assert user.imports("older.csv").events == 0
     assert dict(user.query("SELECT unit_id, cost FROM units_calls")) == newer_costs + older_costs
 
@@ -93,15 +65,83 @@ def test_bad_rows_are_reported_by_line_and_the_others_count(user):
     bad = {
         ",2026-06-07,new,1": "'user_id' is empty",
         "c,yesterday,new,1": "'yesterday' in the column 'created_at'",
-        "d,2026-06-07,new,3 EUR": "'3 EUR' in the column 'cost'",
         "e,2026-06-07,new,1,5": "has 5 cells",
-        "f,2999-06-07,new,1": "ahead of the clock",
+        "f,2099-06-07,new,1": "ahead of the clock",
         "g,2026-06-07,n\x1bew,1": "has no variation",
+        "h,2999-06-07,new,1": "ahead of the clock",
     }
-    result = user.imports("calls.csv", HEADER, *good, *bad)
+    result = user.imports("calls.csv", HEADER, *good, *bad, "d,2026-06-07,new,3 EUR", "i,2026-06-07,new,4")
     assert [row.line for row in result.bad_rows] == [4, 5, 6, 7, 8, 9]
     assert all(reason in row.reason for row, reason in zip(result.bad_rows, bad.values(), strict=True))
-    assert user.query("SELECT unit_id, cost FROM units_calls") == [("a", 2), ("b", None)]
+    assert [(row.line, row.reason[:28]) for row in result.bad_cells] == [(10, "'3 EUR' in the column 'cost'")]
+    assert user.query("SELECT unit_id, cost FROM units_calls") == [("a", 2), ("b", None), ("d", None), ("i", 4)]
+    assert result.events == 6
+
+
+def test_skipped_rows_count_against_the_evidence(user):
+    rows = tickets(1_000)
+    for row in rows[1::2]:
+        row["time"] = row["time"] if row["solved"] else "timeout"
+    for _ in range(2):
+        skipped = len(user.imports("x.csv", *rows).bad_rows)
+        found = user.readout("x")
+        [evidence] = (proof for proof in found.proofs if proof.name == "evidence")
+        assert (evidence.status, found.proposal) == ("broken", "pause")
+        assert f"{skipped} of candidate" in evidence.text
+
+
+def test_rows_without_a_model_do_not_say_what_ran(user):
+    user.imports("x.csv", *tickets(4, model=lambda n, _: "gpt-4.1" if n else ""))
+    rows = user.query("SELECT unit_id, model_route, prompt_version, failed FROM events WHERE kind = 'exposure'")
+    assert rows[:2] == [("t0", None, None, None), ("t1", "gpt-4.1", None, None)]
+
+
+@pytest.mark.parametrize("name", ["x.csv", "x.parquet"])
+def test_na_and_none_are_text_in_text_columns(user, name):
+    rows = tickets(
+        4,
+        variation=lambda n, _: ("hybrid", "none")[n % 2],
+        region=lambda *_: "NA",
+        cost=lambda n, _: "NA" if n else "2",
+    )
+    pq.write_table(pyarrow.Table.from_pylist(rows), user.folder / "x.parquet")
+    user.save("x.csv", *rows)
+    assert user.imports(name, control="hybrid", attributes=("region",)).bad_cells == []
+    found = user.query("SELECT unit_id, variation, attributes['region'], cost FROM units_x")
+    assert found[:2] == [("t0", "hybrid", "NA", 2), ("t1", "none", "NA", None)]
+
+
+@pytest.mark.parametrize("form", ["lines", "array", "indented"])
+def test_plain_rows_are_read_from_json(user, form):
+    rows = tickets(3, usage=lambda n, _: {"cost": n / 2} if n else None, tags=lambda *_: ["a"])
+    texts = {"lines": map(json.dumps, rows), "array": [json.dumps(rows)], "indented": [json.dumps(rows, indent=1)]}
+    assert user.imports("x.json", *texts[form]).findings.open_questions == []
+    assert user.query("SELECT unit_id, usage_cost FROM units_x") == [("t0", None), ("t1", 0.5), ("t2", 1)]
+
+
+def test_an_option_settles_the_order_of_dates(user):
+    rows = tickets(2, time=lambda *_: "06/07/2026")
+    with pytest.raises(UnreadableTable, match="add --dates day-first or --dates month-first"):
+        user.imports("x.csv", *rows)
+    for order, month in (("day-first", 7), ("month-first", 6)):
+        user.imports("x.csv", dates=order)
+        assert user.query("SELECT DISTINCT month(event_time) FROM events") == [(month,)]
+
+
+@pytest.mark.parametrize("name", ["x.jsonl", "x.csv"])
+def test_a_source_file_maps_rows_as_it_maps_records(user, name):
+    source = """events:
+      - {kind: exposure, set: {event: e, flagKey: f, assignmentUnit: u},
+         fields: {unitId: who, variation: arm, timestamp: at}}
+      - {kind: outcome, set: {event: o}, fields: {unitId: who, timestamp: at, cost: {from: cents, times: 0.01}}}"""
+    rows = [
+        {"who": who, "arm": arm, "at": 1780827330, "cents": 250}
+        for who, arm in (("a", "control"), ("b", "new"), ("", "new"))
+    ]
+    lines = rows if name == "x.csv" else map(json.dumps, rows)
+    result = user.imports(name, *lines, source=user.save("source.yaml", source))
+    assert [row.reason for row in result.bad_rows] == ["events.0 has no unitId: who has no value"]
+    assert user.query("SELECT unit_id, variation, cost FROM units_f") == [("a", "control", 2.5), ("b", "new", 2.5)]
 
 
 def test_columns_feed_the_metrics_of_an_existing_flag_file(user):
@@ -119,19 +159,19 @@ def test_columns_feed_the_metrics_of_an_existing_flag_file(user):
 
 
 def test_equal_rows_without_unit_or_time_are_separate_units(user):
-    counts = [user.imports("x.csv", "group,solved", "a,1", "a,1", last).events for last in ("b,0", "b,1", "b,0")]
+    files = {"x.csv": "b,0", "y.csv": "b,1", "z.csv": "b,0"}
+    counts = [user.imports(name, "group,solved", "a,1", "a,1", last, flag="x").events for name, last in files.items()]
     assert counts == [6, 6, 0]
 
 
 def test_a_column_that_is_not_imported_is_named(user):
-    user.imports("x.csv", "group,solved,cost", "a,1,$2", "b,0,$3")
-    assert "ignored columns (--metric, --attribute): cost" in user.notes[0]
+    user.imports("x.csv", "group,solved,note", "a,1,x", "b,0,y")
+    assert "unused columns (--metric, --attribute): note" in user.notes[0]
 
 
 def test_names_stay_text_in_the_starter_file(user):
     odd = "it's: {a} #b"
-    choices = Choices(control="true", metrics={odd: "decrease"})
-    user.imports("x.csv", f"variant,{odd}", "true,5", f"{odd},7", choices=choices)
+    user.imports("x.csv", f"variant,{odd}", "true,5", f"{odd},7", control="true", metrics=[f"{odd}:decrease"])
     contract = load_contract((user.settings.flags / "x.yaml").read_text(), "x.yaml")
     assert (contract.control, contract.fact_metrics[0].goal) == ("true", "decrease")
     assert user.query("SELECT variation, it_s_a_b FROM units_x") == [(odd, 7), ("true", 5)]
@@ -169,6 +209,10 @@ def test_a_refused_file_leaves_nothing_behind(user, lines, problem):
 def test_a_file_that_is_published_twice_counts_once(user, apache, settings_for):
     rows, costs = calls(100)
     user.settings = settings_for(apache.bootstrap, lake=user.settings.lake, flags=user.settings.flags)
+    with pytest.raises(SettingsError, match="nothing is published while a question is open"):
+        user.imports("x.csv", *tickets(solved=None, score=lambda _, x: x), local=False)
+    assert not user.settings.flags.exists()
+
     user.imports("calls.csv", HEADER, *rows, "a bad row", local=False)
     again = run(environment(user.settings), "import", "--json", str(user.folder / "calls.csv"))
     assert (again.returncode, json.loads(again.stdout)["events"]) == (4, 200)

@@ -1,0 +1,147 @@
+"""What the user has said about a table, and the questions that are still open. Each answer is a change of options."""
+
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, Literal, NamedTuple, Self, cast, get_args
+
+from contracts.errors import SettingsError
+from contracts.flag_files import Goal
+from sinks.files.cells import DateOrder
+
+ColumnRole = Literal["unit", "variation", "time", "model", "failed"]
+PerUnit = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
+"""How several values of one unit become one."""
+
+_MOST_COMMANDS: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class MetricChoice:
+    """The option `--metric COLUMN[=VALUE][:GOAL][:AGGREGATE]`."""
+
+    column: str
+    goal: Goal | None = None
+    aggregate: PerUnit | None = None
+    value: str | None = None
+    """The text that counts as yes; all others count as no."""
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        goal = aggregate = None
+        while True:
+            rest, _, word = text.rpartition(":")
+            if rest and goal is None and word in get_args(Goal):
+                goal = cast("Goal", word)
+            elif rest and aggregate is None and word in get_args(PerUnit):
+                aggregate = cast("PerUnit", word)
+            else:
+                break
+            text = rest
+        column, _, value = text.partition("=")
+        return cls(column, goal, aggregate, value) if column and value else cls(text, goal, aggregate)
+
+    @property
+    def field(self) -> str:
+        """The name of its value in outcomes."""
+        return self.column if self.value is None else f"{self.column}={self.value}"
+
+    def __str__(self) -> str:
+        return ":".join(filter(None, (self.field, self.goal, self.aggregate)))
+
+
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """The options that say what the data means."""
+
+    columns: Mapping[ColumnRole, str] = field(default_factory=dict)
+    rows_are_units: bool = False
+    control: str | None = None
+    metrics: tuple[MetricChoice, ...] = ()
+    """The first one is primary."""
+    attributes: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+    where: tuple[tuple[str, str], ...] = ()
+    """Columns and values. A row must have one of the values of each of these columns."""
+    dates: DateOrder | None = None
+    source: str | None = None
+    """A source file that maps the rows to events, in place of all that concerns columns."""
+
+    def titles(self) -> list[str]:
+        """Return the columns that a table must have."""
+        named = [*self.columns.values(), *self.attributes, *(column for column, _ in self.where)]
+        return named + [metric.column for metric in self.metrics]
+
+    def arguments(self) -> Iterator[str]:
+        """Yield the options as they are typed."""
+        options: list[tuple[str, str | None]] = [*self.columns.items(), ("control", self.control)]
+        options += [("metric", str(metric)) for metric in self.metrics]
+        options += [("attribute", title) for title in self.attributes]
+        options += [("ignore", title) for title in self.ignored]
+        options += [("where", f"{column}={value}") for column, value in self.where]
+        for name, value in (*options, ("dates", self.dates), ("source", self.source)):
+            if value is not None:
+                yield from (f"--{name}", value)
+        if self.rows_are_units:
+            yield "--rows-are-units"
+
+    def answered(self, answer: "Answer") -> Self:
+        """Return the options with an answer. Naming one metric leaves out all others, so `answer` brings those too."""
+        change = answer.change
+        metrics = {metric.field: metric for metric in self.metrics or answer.assumed_metrics}
+        for metric in change.metrics:
+            before = metrics.get(metric.field, metric)
+            metrics[metric.field] = replace(
+                metric, goal=metric.goal or before.goal, aggregate=metric.aggregate or before.aggregate
+            )
+        is_changed = bool(change.metrics or self.metrics)
+        taken = {*change.ignored, *change.columns.values()}
+        return replace(
+            self,
+            columns={**self.columns, **change.columns},
+            rows_are_units=self.rows_are_units or change.rows_are_units,
+            control=change.control or self.control,
+            metrics=tuple(metric for metric in metrics.values() if is_changed and metric.column not in taken),
+            attributes=self.attributes + change.attributes,
+            ignored=self.ignored + change.ignored,
+            where=self.where + change.where,
+        )
+
+
+class Answer(NamedTuple):
+    """The options that one answer adds."""
+
+    change: Choices
+    assumed_metrics: Sequence[MetricChoice] = ()
+
+    def __str__(self) -> str:
+        return shlex.join(self.change.arguments())
+
+
+class Question(NamedTuple):
+    """Something that the data does not settle."""
+
+    text: str
+    answers: Sequence[Answer]
+    severity: Literal["unused", "open", "unfit"] = "open"
+    """`unused` holds back "Expand", and `open` any recommendation. With `unfit`, even figures would mislead."""
+
+    def __str__(self) -> str:
+        return f"{self.text} Answer with {' or '.join(map(str, self.answers))}." if self.answers else self.text
+
+
+def settling_choices(choices: Choices, questions: Sequence[Question]) -> list[Choices]:
+    """Return options that settle all questions: for a single one, those of each answer; otherwise the first answers."""
+    questions = [question for question in questions if question.answers]
+    if len(questions) == 1:
+        return [choices.answered(answer) for answer in questions[0].answers[:_MOST_COMMANDS]]
+    for question in questions:
+        choices = choices.answered(question.answers[0])
+    return [choices] if questions else []
+
+
+def parse_condition(text: str) -> tuple[str, str]:
+    column, _, value = text.partition("=")
+    if not column or not value:
+        raise SettingsError(f"--where {text} is not a condition; write COLUMN=VALUE")
+    return column, value

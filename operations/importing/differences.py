@@ -1,0 +1,109 @@
+"""Tests whether a column differs between the variations. One that does, and that nothing reads, is not understood."""
+# ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from statistics import NormalDist
+from typing import Final, NamedTuple
+
+from operations.importing.columns import MOST_VARIATIONS, frequent_values
+from operations.importing.names import IDENTIFIER, own_name
+from sinks.files.sheets import Column, Sheet
+from sinks.files.text import cite
+from sinks.query.sql_text import literal
+
+CHANCE: Final = 0.003
+"""The probability that a column counts as differing although it does not: three standard errors."""
+
+_MOST_ROWS: Final = 200_000  # whose texts are compared; they show any difference that matters
+
+
+class _Measure(NamedTuple):
+    """Something about a column that is compared."""
+
+    per_unit: str
+    """An aggregate in SQL."""
+    describe: Callable[[float], str] | None = None
+    """Puts its mean into words; None if the figure would mean nothing to people."""
+
+
+class _Arm(NamedTuple):
+    name: str
+    units: float
+    mean: float
+    variance: float
+
+
+class Differences:
+    """Compares the columns of rows that have the further columns `unit` and `arm`. Each unit counts once."""
+
+    def __init__(self, rows: Sheet) -> None:
+        [(count,)] = rows.select("count(*)")
+        self._rows = rows
+        self._sample = replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MOST_ROWS + 1} = 0)")
+
+    def in_number(self, value: str) -> str | None:
+        """Say how a number differs; None if that may be chance."""
+        finite = f"CASE WHEN abs({value}) < 1e100 THEN {value} END"
+        return _describe(
+            self._rows,
+            [
+                _Measure(f"avg({finite})", lambda mean: f"{mean:,.4g}"),
+                _Measure(f"sum({finite})", lambda mean: f"{mean:,.4g} per unit"),
+                _presence(value),
+                _Measure(f"avg(asinh({finite}))"),  # an outlier does not hide a difference here
+            ],
+        )
+
+    def in_text(self, column: Column) -> str | None:
+        """Say how any column differs; None if that may be chance."""
+        if IDENTIFIER.fullmatch(own_name(column.title)):  # its values follow the order of the file
+            return _describe(self._sample, [_presence(column.text)])
+
+        values = frequent_values(self._sample, column, MOST_VARIATIONS + 1)
+        measures = [_share(column, value, is_category=len(values) <= MOST_VARIATIONS) for value in values]
+        number = rf"try_cast(regexp_extract({column.text}, '\d{{1,15}}(\.\d+)?') AS DOUBLE)"
+        length = _Measure(f"avg(length({column.text}))", lambda mean: f"{mean:,.1f} characters")
+        return _describe(self._sample, [*measures, _presence(column.text), length, _Measure(f"avg(asinh({number}))")])
+
+
+def _describe(sheet: Sheet, measures: Sequence[_Measure]) -> str | None:
+    cells = ", ".join(f"{measure.per_unit} AS m{number}" for number, measure in enumerate(measures))
+    units = replace(sheet, rows=f"(SELECT arm, {cells} FROM {sheet.rows} GROUP BY arm, unit)")
+    figures = ", ".join(f"[count(m{n}), avg(m{n}), var_pop(m{n})]" for n in range(len(measures)))
+    rows = units.select(f"arm, {figures}", "GROUP BY arm ORDER BY arm")
+    tests = len(measures) * max(len(rows) - 1, 1)
+    limit = -NormalDist().inv_cdf(CHANCE / 2 / tests)
+
+    description = None
+    for place, measure in enumerate(measures, 1):
+        arms = [_Arm(row[0], *row[place]) for row in rows if row[place][0]]
+        if _greatest_deviation(arms) <= limit:
+            continue
+        if measure.describe:
+            return ", ".join(f"{measure.describe(arm.mean)} in {arm.name}" for arm in arms)
+        description = "in how its values are distributed"
+    return description
+
+
+def _presence(value: str) -> _Measure:
+    return _Measure(f"avg(({value} IS NOT NULL)::INT)", lambda share: f"{share:.1%} filled")
+
+
+def _share(column: Column, value: str, *, is_category: bool) -> _Measure:
+    """Return the share of one value. Only categories are quoted: other values may be IDs or prompts."""
+    per_unit = f"avg(({column.text} IS NOT DISTINCT FROM {literal(value)})::INT)"
+    return _Measure(per_unit, (lambda share: f"{share:.1%} {cite(value)}") if is_category else None)
+
+
+def _greatest_deviation(arms: Sequence[_Arm]) -> float:
+    """Return the greatest z-score of one variation's mean against that of all others."""
+    if len(arms) <= 1:
+        return 0.0
+    units = sum(arm.units for arm in arms)
+    mean = sum(arm.units * arm.mean for arm in arms) / units
+    variance = sum(arm.units * (arm.variance + (arm.mean - mean) ** 2) for arm in arms) / units
+    if variance <= (1e-9 * mean) ** 2:  # only rounding
+        return 0.0
+    return max(abs(arm.mean - mean) / math.sqrt(variance * (1 / arm.units - 1 / units)) for arm in arms)

@@ -1,0 +1,141 @@
+"""Reads events from JSON files, or makes them from the records of any file by a source file.
+
+The bytes of events stay as they are, so one that was also published live counts once.
+"""
+
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing
+from functools import lru_cache
+from itertools import islice
+from typing import Any, Final
+
+import msgspec
+from pydantic import ValidationError
+
+from contracts.columns import Kind
+from contracts.events import MODELS, Event, Exposure, Outcome
+from contracts.flags import ContractBook
+from contracts.mapping import SourceMapping, as_text
+from contracts.record_paths import Fields
+from contracts.source_files import EVENT_FIELDS
+from contracts.wire_forms import standardized
+from operations.importing.spool import SkippedRow, Spool, Spooled
+from operations.importing.starter import FieldProfile, Profile
+from sinks.files.delimited import BadRow
+from sinks.files.json_rows import is_json, read_objects
+from sinks.files.listing import DataFile
+
+_LOOKED_AT: Final = 100  # objects, to tell events from plain rows
+_OF_EXPOSURES: Final = frozenset(name.lower() for name in EVENT_FIELDS["exposure"])
+
+
+def has_events(file: DataFile) -> bool:
+    """Return whether a file holds events, and not plain rows."""
+    if not is_json(file):
+        return False
+    with closing(read_objects(file, lambda _: None)) as rows:
+        return any(_letters(*row.fields) >= {"event", "unitid"} for row in islice(rows, _LOOKED_AT))
+
+
+class EventReader:
+    """Spools events, and notes what a starter flag file would need to know."""
+
+    def __init__(self, spool: Spool, book: ContractBook, skip: Callable[[SkippedRow, str | None], None]) -> None:
+        """`skip` gets each row that gives no event, with its flag if it names one."""
+        self._spool = spool
+        self._skip = skip
+        self._flag_of = {experiment: contract.flag_key for experiment, contract in book.experiments.items()}
+        self._profiles: dict[tuple[str | None, str | None], Profile] = defaultdict(Profile)
+
+    def read(self, file: DataFile) -> None:
+        rows = read_objects(file, lambda row: self._skip(SkippedRow(row), None))
+        events = (
+            self._accept(file.name, line, _kind_of(*fields), fields, text.encode()) for line, fields, text in rows
+        )
+        self._spool.add(filter(None, events))
+
+    def map(self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str) -> None:
+        """Map records, given with their lines. Events without an ID get `prefix` and the line."""
+        self._spool.add(filter(None, self._mapped(file, records, mapping, prefix)))
+
+    def profiles(self) -> dict[str, Profile]:
+        """Return the profile of each flag that events name. Outcomes without a flag count for all of them."""
+        flag_of = {experiment: flag for flag, experiment in self._profiles if flag and experiment} | self._flag_of
+        merged: dict[str, Profile] = defaultdict(Profile)
+        unflagged = self._profiles.get((None, None), Profile())
+        repeated = self._spool.repeated_events()
+        for (flag, experiment), part in self._profiles.items():
+            if key := flag or flag_of.get(experiment or "", experiment):
+                profile = merged[key]
+                profile.variations += part.variations
+                profile.experiment_key = experiment or profile.experiment_key
+                profile.span = self._spool.longest_span()
+                for (event, name), found in (*part.fields.items(), *unflagged.fields.items()):
+                    repeats = event in repeated
+                    known = profile.fields.setdefault((event, name), FieldProfile(repeats=repeats, varies=repeats))
+                    known.is_binary &= found.is_binary
+        return merged
+
+    def _mapped(
+        self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str
+    ) -> Iterator[Spooled | None]:
+        for line, record in records:
+            events, problem = mapping.apply(record, f"{prefix}/{line}", 0)
+            if problem:
+                self._skip(SkippedRow(BadRow(file, line, problem)), None)
+            for kind, fields in events:
+                if not fields["timestamp"].timestamp():  # a file's rows have no time of their own
+                    del fields["timestamp"]
+                value = msgspec.json.encode(fields)
+                yield self._accept(file, line, kind, msgspec.json.decode(value), value)
+
+    def _accept(self, file: str, line: int, kind: Kind, fields: Mapping[str, Any], value: bytes) -> Spooled | None:
+        try:
+            event = _validate(kind, fields)
+        except ValueError as error:
+            named = {name: as_text(text) for name, text in standardized(kind, fields)[0].items()}
+            flag = named.get("flagKey") or self._flag_of.get(named.get("experimentKey") or "")
+            self._skip(SkippedRow(BadRow(file, line, str(error)), kind, named.get("variation")), flag)
+            return None
+
+        profile = self._profiles[event.flag_key, event.experiment_key]
+        if type(event) is Exposure:
+            profile.variations[event.variation] += 1
+        elif type(event) is Outcome:
+            for name, number in event.metrics.items():
+                profile.fields.setdefault((event.event, name), FieldProfile()).is_binary &= number in {0, 1}
+
+        flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
+        identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
+        return Spooled(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
+
+
+def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:
+    """Return an event. Raises ValueError with the reason."""
+    try:
+        event = MODELS[kind].model_validate(fields)
+    except ValidationError:
+        try:
+            event = MODELS[kind].model_validate(standardized(kind, fields)[0])
+        except ValidationError as invalid:
+            problem = invalid.errors()[0]
+            raise ValueError(f"invalid {kind}: {'.'.join(map(str, problem['loc']))}: {problem['msg']}") from None
+    if event.timestamp is None:
+        raise ValueError("the event has no timestamp; add when it happened")
+    return event
+
+
+def _letters(*fields: str) -> set[str]:
+    return {name.replace("_", "").lower() for name in fields}
+
+
+@lru_cache(maxsize=1024)
+def _kind_of(*fields: str) -> Kind:
+    names = _letters(*fields)
+    if "guardrail" in names:
+        return "guardrail"
+    if "modelroute" in names and ("assignmentunit" in names or "promptversion" in names):
+        return "exposure"
+    return "exposure" if "assignmentunit" in names and names <= _OF_EXPOSURES else "outcome"

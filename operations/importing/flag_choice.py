@@ -1,0 +1,87 @@
+"""Chooses the flag of tables that name none. They join an existing flag only if something shows that they belong."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+
+from contracts.errors import SettingsError, UnreadableTable
+from contracts.flags import Contract, ContractBook
+from contracts.limits import MESSAGE_LENGTH
+from contracts.text import shortened
+from operations.importing.choices import Choices
+from operations.importing.destinations import LocalLake
+from operations.importing.history import choices_of
+from operations.importing.names import snake_case
+from operations.importing.plan import read_under
+from operations.importing.starter import is_starter
+from operations.importing.tables import TableImport
+from sinks.files.sheets import Sheet
+from sinks.imports import ImportRecord
+
+_SAMPLE: Final = 10_000  # rows that are looked for in the lake
+
+
+@dataclass(frozen=True, slots=True)
+class FlagChoice:
+    """The flags that exist."""
+
+    book: ContractBook
+    directory: Path
+    lake: LocalLake | None
+    same_content: Sequence[ImportRecord]
+    """Earlier imports of these very files."""
+
+    def file_of(self, flag_key: str) -> Path:
+        """Return where a flag's starter file goes."""
+        if flag_key in self.book.flags:
+            return Path(self.book.flags[flag_key].file)
+        file = self.directory / f"{snake_case(flag_key) or 'flag'}.yaml"
+        if file.exists():
+            raise SettingsError(f"{file} is another flag's file; choose a different --flag")
+        return file
+
+    def for_tables(self, sheets: Sequence[Sheet], choices: Choices, started: Sequence[Contract]) -> str:
+        """Return the key of an existing flag, or a new one from the file's name. `started` come with this import."""
+        for record in reversed(self.same_content):
+            if record.flags and choices_of(record).where == choices.where:
+                return record.flags[-1]
+        name = Path(sheets[0].name).name.partition(".")[0]
+        own_key = snake_case(" ".join([name, *(value for _, value in choices.where)])) or "imported"
+        if own_key in self.book.flags:
+            return own_key
+
+        keys = sorted(
+            contract.flag_key for contract in (*self.book, *started) if self._belongs(sheets, contract, choices)
+        )
+        if len({*keys}) > 1:
+            listed = shortened(", ".join(keys), MESSAGE_LENGTH)
+            raise SettingsError(f"the data fits several flags ({listed}); name one, or a new one, with --flag")
+        return keys[0] if keys else own_key
+
+    def _belongs(self, sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> bool:
+        try:
+            tables = read_under(sheets, contract, choices)
+        except UnreadableTable:
+            return False
+        if not any(table.is_exposed for table in tables):  # outcomes of known units, unless each file is a variation
+            has_keys = all({"unit", "time"} <= table.layout.roles.keys() for table in tables)
+            return has_keys and (len(tables) == 1 or (not is_starter(contract) and bool(tables[0].read_numbers)))
+
+        counts = [(table, table.layout.variation_counts(_SAMPLE)) for table in tables]
+        matching = sum(count for table, rows in counts for name, count in rows.items() if name in table.variations)
+        if 2 * matching <= sum(rows.total() for _, rows in counts):
+            return False
+        if is_starter(contract):  # another test may well have the same columns and variations
+            return not choices.where and any(self._repeats_rows(table) for table in tables)
+        return any(table.read_numbers or not table.layout.numbers for table in tables)
+
+    def _repeats_rows(self, table: TableImport) -> bool:
+        layout = table.layout
+        if self.lake is None or not {"unit", "time"} <= layout.roles.keys() or not table.read_numbers:
+            return False
+        columns = f"{layout.value('unit')} AS unit_id, epoch_us({layout.value('time')}) AS time"
+        moments = pa.Table.from_batches(layout.sheet.batches(columns, f"ORDER BY hash(unit_id) LIMIT {_SAMPLE}"))
+        return table.contract.flag_key in self.lake.flags_with(moments)

@@ -1,0 +1,104 @@
+"""Relates an import to the earlier ones of a local lake: which of them it repeats, and which it replaces."""
+
+import hashlib
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from contracts.errors import SettingsError, UnreadableTable
+from operations.importing.choices import Choices
+from operations.importing.spool import Overlap
+from sinks.files.listing import DataFile, find_files
+from sinks.imports import ImportRecord
+from sinks.storage import is_bucket
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The earlier imports, as seen from one with these files."""
+
+    lake: str
+    records: Sequence[ImportRecord]
+    files: Mapping[str, str]
+    """As `fingerprints` returns them."""
+
+    @property
+    def same_content(self) -> list[ImportRecord]:
+        return [record for record in self.records if sorted(record.files.values()) == sorted(self.files.values())]
+
+    def of_flags(self, flags: Collection[str]) -> list[ImportRecord]:
+        return [record for record in self.records if not {*record.flags}.isdisjoint(flags)]
+
+    def last_time(self, flag_key: str | None) -> ImportRecord | None:
+        """Return the newest import of files with these names or this content."""
+        for record in reversed(self.records):
+            is_same = record.files.keys() == self.files.keys() or record in self.same_content
+            if is_same and flag_key in {None, *record.flags}:
+                return record
+        return None
+
+    def read_otherwise(self, flags: Collection[str], choices: Choices) -> list[ImportRecord]:
+        """Return the imports of this content into these flags that had other options."""
+        same_content = [record for record in self.of_flags(flags) if record in self.same_content]
+        return same_content if any(choices_of(record) != choices for record in same_content) else []
+
+    def restated_by(self, record: ImportRecord, overlap: Overlap) -> list[ImportRecord]:
+        """Return the imports of which a new one is a corrected or later export. Raises SettingsError if unsure."""
+        same_name = [
+            earlier
+            for earlier in self.records
+            if earlier.files.keys() == self.files.keys() and earlier.flags == record.flags
+        ]
+        if same_name and same_name[-1].files == self.files:
+            same_name = []
+        first, last = record.span
+        covered = [earlier for earlier in same_name if first <= earlier.span[0] and earlier.span[1] <= last]
+        has_changed_rows = overlap.restated or bool(same_name and overlap.omitted)
+
+        if covered and (has_changed_rows or self.obstacle(covered) is None):
+            return covered
+        if has_changed_rows:
+            raise SettingsError(
+                f"the lake has rows of {Path(next(iter(self.files))).name} with other values; add --replace to replace "
+                f"the earlier imports of {', '.join(record.flags)}, or name another test with --flag"
+            )
+        return []
+
+    def obstacle(self, outdated: Sequence[ImportRecord]) -> str | None:
+        """Return why building the lake again without these imports would lose something else."""
+        if is_bucket(self.lake):
+            return "the lake is in a bucket"
+        if not self.records[0].began_lake:
+            return "an earlier version has written to the lake"
+        if Path(self.lake, "forgotten").exists():
+            return "units were forgotten, and would come back"
+        for record in self.records:
+            for name, digest in record.files.items() if record not in outdated else ():
+                if not _is_unchanged(name, digest):
+                    return f"the lake also has {name}, which has changed or is gone"
+        return None
+
+
+def fingerprints(files: Sequence[DataFile]) -> dict[str, str]:
+    """Return the SHA-256 of each file, by its absolute path or URL."""
+    digests = {}
+    for file in files:
+        digest = hashlib.sha256()
+        with file.open() as stream:
+            while piece := stream.read(1 << 22):
+                digest.update(piece)
+        digests[file.name if file.bucket else str(Path(file.name).absolute())] = digest.hexdigest()
+    return digests
+
+
+def choices_of(record: ImportRecord) -> Choices:
+    return msgspec.convert(record.options, Choices)
+
+
+def _is_unchanged(name: str, digest: str) -> bool:
+    try:
+        return [*fingerprints(find_files(name)).values()] == [digest]
+    except UnreadableTable:
+        return False

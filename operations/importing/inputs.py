@@ -1,0 +1,91 @@
+"""Opens the files of an import: tables as sheets, and everything else as events in the spool."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import duckdb
+
+from contracts.errors import ContractError
+from contracts.flags import ContractBook
+from contracts.mapping import SourceMapping
+from contracts.record_paths import Fields
+from contracts.source_files import read_source_file
+from operations.importing.choices import Choices
+from operations.importing.events import EventReader, has_events
+from operations.importing.spool import SkippedRow, Spool
+from pipeline.flag_directory import texts_at
+from sinks.files.delimited import BadRow
+from sinks.files.json_rows import is_json, read_objects
+from sinks.files.listing import DataFile
+from sinks.files.sheets import Sheet, read_sheets
+from sinks.query.session import configure
+
+
+class Inputs:
+    """The content of all files."""
+
+    def __init__(
+        self,
+        connection: duckdb.DuckDBPyConnection,
+        spool: Spool,
+        book: ContractBook,
+        skip: Callable[[SkippedRow, str | None], None],
+        note: Callable[[str], None],
+    ) -> None:
+        self._connection = connection
+        self._events = EventReader(spool, book, skip)
+        self._skip = skip
+        self._note = note
+        self.sheets: list[Sheet] = []
+        """The tables that have rows."""
+        self.profiles = self._events.profiles()
+        """What the events say of each flag."""
+
+    def read(self, files: Sequence[DataFile], choices: Choices, digests: Sequence[str]) -> None:
+        """Read the files, whose SHA-256 are `digests`."""
+        if choices.source is not None:
+            self._map(files, _mapping_in(choices.source), digests)
+        else:
+            events = [*filter(has_events, files)]
+            for file in events:
+                self._note(f"Reading events from {file.name}")
+                self._events.read(file)
+            self.sheets = self._read_sheets([file for file in files if file not in events], choices.titles())
+        self.profiles = self._events.profiles()
+
+    def _read_sheets(self, files: Sequence[DataFile], titles: Sequence[str]) -> list[Sheet]:
+        sheets = read_sheets(self._connection, files, titles, keep_others=True, reject=self._reject)
+        return [sheet for sheet in sheets if sheet.select("line", "LIMIT 1")]
+
+    def _map(self, files: Sequence[DataFile], mapping: SourceMapping, digests: Sequence[str]) -> None:
+        for file, digest in zip(files, digests, strict=False):
+            self._note(f"Reading {file.name} by a source file")
+            self._events.map(file.name, self._records(file), mapping, digest[:16])
+
+    def _records(self, file: DataFile) -> Iterator[tuple[int, Fields]]:
+        if is_json(file):
+            yield from ((row.line, row.fields) for row in read_objects(file, self._reject))
+            return
+        for sheet in self._read_sheets([file], ()):
+            cells = [f"{column.text} AS text_{column.cell}" for column in sheet.columns]
+            with closing(self._connection.cursor()) as reader:  # the spool writes meanwhile
+                configure(reader)
+                for row in replace(sheet, connection=reader).records(", ".join(["line", *cells])):
+                    yield row["line"], {column.title: row[f"text_{column.cell}"] for column in sheet.columns}
+
+    def _reject(self, row: BadRow) -> None:
+        self._skip(SkippedRow(row), None)
+
+
+def _mapping_in(path: str) -> SourceMapping:
+    """Read a source file, which needs no topic here."""
+    file, text = next(iter(texts_at([Path(path)]).items()))
+    if isinstance(text, ContractError):
+        raise text
+    has_topic = any(line.startswith("topic:") for line in text.splitlines())
+    source, errors = read_source_file(text if has_topic else f"{text}\ntopic: none", file)
+    if source is None:
+        raise errors[0]
+    return SourceMapping(source.events)

@@ -1,0 +1,115 @@
+"""What names and words settle. A name is certain only if it can mean nothing else: `cost` is, `score` is not.
+
+Everything that is missing here is asked, so these lists save typing and decide nothing.
+"""
+
+import re
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+from contracts.flag_files import Goal
+from operations.importing.choices import ColumnRole, PerUnit
+
+CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
+    "unit": (
+        "unit(_?id)?",
+        "(conversation|ticket|chat|thread)(_?id)?",
+        "(user|customer|account|visitor)(_?id)?|uid",
+        "session(_?id)?",
+        "((request|call|trace)_?)?id",
+    ),
+    "variation": ("(variation|variant)(_name|_id|_key)?", "arm|treatment|(ab|test|experiment)_group"),
+    "time": (
+        "(event_)?time_?stamp|(event_|date_?|start_)?time|ts|at",
+        "\\w+_(at|time|timestamp)|created",
+        "(\\w+_)?date|day|hour|week",
+    ),
+    "model": ("model(_name|_route)?",),
+    "failed": ("(is_)?failed|error(_code|_type|_message)?",),
+}
+"""Patterns for names in snake case, the most telling first."""
+
+MAYBE_VARIATION: Final = ("(\\w+_)?group", "model(_name|_route)?", "provider|(\\w+_)?version|bucket|condition")
+STATUS: Final = re.compile(r"((call|request|response|http)_)?status(_code)?|response_code")
+EXPERIMENT: Final = re.compile(r"(experiment|exp|ab_test|(feature_)?flag)(_?(id|key|name))?|(test|feature)_(key|name)")
+IDENTIFIER: Final = re.compile(r"|(\w+_)?(uu)?id|index(_level_\d+)?|unnamed_\d+|\w+_at|time|day")
+COUNT_OF_UNITS: Final = re.compile(r"n|count|((n|num|total|unique)_)?(impression|user|visitor|session|unit|sample)s")
+
+NO_FAILURE: Final = "0|false|f|no|n|none|na|n/a|nil|ok|success|successful|succeeded|completed?|2[0-9][0-9]"
+FAILURE: Final = "fail|failed|failure|error|errored|time_?out|timed_out|rate_limited|[45][0-9][0-9]"
+
+_CONTROL: Final = re.compile(
+    r"(.+_)?(control|ctrl|baseline)(_.+)?|holdout|original|production|prod|current|old|default"
+)
+_SWITCHES: Final = ({"off": "on"}, {"false": "true"}, {"no": "yes"}, {"0": "1"}, {"disabled": "enabled"})
+
+_VERDICTS: Final = (
+    ("pass", "fail"),
+    ("passed", "failed"),
+    ("success", "failure"),
+    ("success", "fail"),
+    ("correct", "incorrect"),
+    ("good", "bad"),
+    ("thumbs_up", "thumbs_down"),
+)
+_ANSWERS: Final = (("yes", "no"), ("y", "n"), ("true", "false"), ("on", "off"), ("up", "down"))
+
+
+class Sense(NamedTuple):
+    """What the name of a metric settles."""
+
+    goal: Goal | None = None
+    aggregate: PerUnit | None = None
+
+
+_SENSES: Final[Mapping[str, Sense]] = {
+    "(re)?solved|converted|conversion|purchased|retained": Sense("increase", "any"),
+    "success|successful|succeeded|correct|accepted|clicked|helpful|pass|passed|thumbs_up": Sense("increase"),
+    "retention|accuracy|rating|csat": Sense("increase", "mean"),
+    "revenue": Sense("increase", "sum"),
+    "escalated|reopened|churned|refunded|unsafe": Sense("decrease", "any"),
+    "cost|spend": Sense("decrease", "sum"),
+    "latency|ttft|response_time": Sense("decrease", "mean"),
+    "(input_|output_|prompt_|completion_)?tokens": Sense(None, "sum"),
+}
+_BEFORE: Final = "((is|was|total|estimated|user|response|answer|end_to_end|e2e)_)*"
+_AFTER: Final = r"(_(in_)?(usd|eur|cents|ms|s|sec|seconds|\d+d?))*"
+_PER: Final = "(?P<per>_per_(unit|user|session|conversation|ticket|call|request))?"
+
+
+def snake_case(title: str) -> str:
+    words = re.sub("(?<=[a-z])(?=[A-Z])", "_", title).lower()
+    return re.sub(r"[\W_]+", "_", words).strip("_")
+
+
+def own_name(title: str) -> str:
+    """Return the name of a column in snake case; that of a nested field is its last step."""
+    return snake_case(title.rpartition(".")[2] if re.fullmatch(r"\w+(\.[^\W\d]\w+)+", title) else title)
+
+
+def sense_of(title: str) -> Sense:
+    """Return what a name settles. One unknown word, as in `cost_savings` or `not_solved`, leaves everything open."""
+    for words, sense in _SENSES.items():
+        if match := re.fullmatch(f"{_BEFORE}(?:{words}){_PER}{_AFTER}", own_name(title)):
+            return Sense(sense.goal) if match["per"] else sense
+    return Sense()
+
+
+def control_of(variations: Collection[str]) -> str | None:
+    """Return the variation whose name says that it is the control, if exactly one does."""
+    names = {snake_case(variation): variation for variation in variations}
+    if "control" in names:
+        return names["control"]
+    controls = [*filter(_CONTROL.fullmatch, names)]
+    controls += [off for switch in _SWITCHES for off, on in switch.items() if names.keys() == {off, on}]
+    if names.keys() >= {"a", "b"} and names.keys() <= {*"abcdef"}:
+        controls.append("a")
+    return names[controls[0]] if len(controls) == 1 else None
+
+
+def yes_and_no(words: Collection[str]) -> tuple[str, str, Goal | None] | None:
+    """Return the words for yes and for no, if all are of one such pair, and the goal if the words settle it."""
+    for yes, no in _VERDICTS + _ANSWERS:
+        if words and {yes, no} >= {*words}:
+            return yes, no, "increase" if (yes, no) in _VERDICTS else None
+    return None

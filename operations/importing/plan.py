@@ -1,0 +1,153 @@
+"""Decides how tables are read under one set of options: their flag file, their events, and what is still open."""
+# ruff: noqa: S608 - SQL is composed of our own names
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from contracts.errors import UnreadableTable
+from contracts.flags import Contract
+from operations.importing import names
+from operations.importing.choices import Answer, Choices, MetricChoice, Question
+from operations.importing.columns import TableLayout, find_layout, frequent_values
+from operations.importing.differences import Differences
+from operations.importing.shape import Shape
+from operations.importing.starter import FieldProfile, Profile, Starter, write_starter
+from operations.importing.tables import OUTCOME, TableImport, outcome_metrics
+from operations.importing.variations import count_variations, lookup, match_variations, no_variation, respell
+from sinks.files.sheets import Column, Sheet
+from sinks.files.text import cite
+
+if TYPE_CHECKING:
+    from contracts.flag_files import Goal
+
+_NAMES_A_VARIATION: Final = re.compile(
+    "|".join([*names.CERTAIN_ROLES["variation"], *names.MAYBE_VARIATION, names.EXPERIMENT.pattern])
+)
+
+
+@dataclass(slots=True)
+class Plan:
+    """What an import would write. It must not, if a question is `unfit`."""
+
+    tables: list[TableImport] = field(default_factory=list)
+    starters: list[Starter] = field(default_factory=list)
+    questions: list[Question] = field(default_factory=list)
+
+
+def read_under(sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> list[TableImport]:
+    """Interpret tables by a flag file that exists."""
+    fields = [metric.field or metric.name for metric in outcome_metrics(contract)]
+    layouts = [find_layout(sheet, choices, fields, contract.variations) for sheet in sheets]
+    return [TableImport(layout, contract, match_variations(layout, contract), choices.attributes) for layout in layouts]
+
+
+def plan_for_flag(sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> Plan:
+    """Plan the import of tables into a flag that has a file."""
+    tables = read_under(sheets, contract, choices)
+    for table in tables:
+        if table.is_exposed and not table.variations:
+            known = ", ".join(contract.variations)
+            raise UnreadableTable(
+                f"{table.layout.sheet.name} has none of the variations of the flag {contract.flag_key} ({known}); "
+                "check --variation, or name a new flag with --flag"
+            )
+    questions = [question for table in tables for question in table.layout.questions]
+    for table in tables:
+        if table.is_exposed:
+            shape = Shape(table.layout, table.variation, choices)
+            questions += shape.questions()
+            questions += _unused_columns(table, shape, None)
+    return Plan(tables, [], _in_order(questions))
+
+
+def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: Choices) -> Plan:
+    """Plan the import of tables with a starter flag file."""
+    layouts = [find_layout(sheet, choices, (), ()) for sheet in sheets]
+    profile = Profile(count_variations(layouts))
+    if not profile.variations:
+        raise UnreadableTable(f"no row of {sheets[0].name} has a unit, a time and a variation; check the options")
+    if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
+        raise no_variation(layouts[0])
+
+    spellings = [respell(layout, profile.variations) for layout in layouts]
+    shapes = [
+        Shape(layout, lookup(layout.variation, spelt), choices)
+        for layout, spelt in zip(layouts, spellings, strict=True)
+    ]
+    questions = [question for layout in layouts for question in layout.questions]
+    for shape in shapes:
+        questions += shape.questions()
+        _add_to_profile(profile, shape)
+    if any(question.severity == "unfit" for question in questions):
+        return Plan(questions=_in_order(questions))
+
+    starter = write_starter(flag_key, profile, choices, file)
+    questions += starter.questions
+    tables = []
+    for shape in shapes:
+        variations = match_variations(shape.layout, starter.contract)
+        tables.append(TableImport(shape.layout, starter.contract, variations, choices.attributes))
+        questions += _unused_columns(tables[-1], shape, starter.metrics)
+    return Plan(tables, [starter], _in_order(questions))
+
+
+def _in_order(questions: Sequence[Question]) -> list[Question]:
+    """Return each question once, the gravest first. Nothing else is worth asking about an unfit table."""
+    unfit = [question for question in questions if question.severity == "unfit"]
+    distinct = {question.text: question for question in unfit[:1] or questions}
+    return sorted(distinct.values(), key=lambda question: question.severity == "unused")
+
+
+def _add_to_profile(profile: Profile, shape: Shape) -> None:
+    layout, rows = shape.layout, shape.rows
+    has_several = "unit" in layout.roles and bool(rows.select("1", "GROUP BY unit HAVING count(*) > 1 LIMIT 1"))
+    differences = Differences(rows)
+    for name, number in layout.numbers.items():
+        value = number.reading.value
+        difference = partial(differences.in_number, value) if shape.arms > 1 else None
+        found = profile.fields.setdefault((OUTCOME, name), FieldProfile(goal=number.goal, difference=difference))
+        found.is_binary &= not rows.select("1", f"WHERE {value} NOT IN (0, 1) LIMIT 1")
+        if has_several:
+            found.repeats |= bool(rows.select("1", f"GROUP BY unit HAVING count({value}) > 1 LIMIT 1"))
+            found.varies |= bool(rows.select("1", f"GROUP BY unit HAVING min({value}) <> max({value}) LIMIT 1"))
+
+    if has_several and "time" in layout.roles:
+        time = f"epoch_us({layout.value('time')})"
+        spans = f"(SELECT max({time}) - min({time}) AS span FROM {rows.rows} GROUP BY unit)"
+        [(span,)] = replace(rows, rows=spans).select("max(span)")
+        profile.span = max(profile.span, span or 0)
+
+
+def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricChoice] | None) -> Iterator[Question]:
+    """Yield the unused columns that differ. `metrics` are those of a starter; None for a file of the user."""
+    numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
+    differences = Differences(shape.rows)
+    for column in table.unused if shape.arms > 1 else ():
+        if _NAMES_A_VARIATION.fullmatch(names.own_name(column.title)) and shape.is_per_arm(column):
+            continue
+        difference = differences.in_number(numbers[column]) if column in numbers else differences.in_text(column)
+        if difference is None:
+            continue
+        text = f"The column {cite(column.title)} is not used, but differs between the variations: {difference}."
+        answers = [Answer(Choices(ignored=(column.title,)))]
+        if metrics is None:
+            text += f" To use it, add a metric to {table.contract.file}."
+        else:
+            uses = _uses(table.layout, column, is_number=column in numbers)
+            answers = [*(Answer(Choices(metrics=(metric,)), metrics) for metric in uses), *answers]
+        yield Question(text, answers, "unused")
+
+
+def _uses(layout: TableLayout, column: Column, *, is_number: bool) -> list[MetricChoice]:
+    """Return the metrics that a column could be: a number, or the share of its most frequent word."""
+    goals: Sequence[Goal] = ("decrease", "increase")
+    if is_number:
+        return [MetricChoice(column.title, goal) for goal in goals]
+    values = frequent_values(layout.sheet, column, 6)
+    if not 1 < len(values) <= 5:  # noqa: PLR2004 - a few categories
+        return []
+    return [MetricChoice(column.title, goal, None, values[0]) for goal in reversed(goals)]

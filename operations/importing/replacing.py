@@ -1,0 +1,57 @@
+"""Swaps a local lake for one that was built again. Events never change, so that is how imports are replaced."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from contracts.errors import StorageUnavailable
+from sinks import imports
+from sinks.committing.lineage import LAKE_FILE
+from sinks.formats.tables import TABLES
+from sinks.storage import is_bucket
+
+_BUILDING: Final = ".building"
+_BUILT: Final = ".built"
+_OWN: Final = (
+    *("manifests", "segments", "staging", "archives", "contracts", "releases", "release-index", imports.DIRECTORY),
+    *(f"tables/{name}" for name in TABLES),
+)
+"""What imports write. The rest of the folder, such as the tables of metrics, is the user's."""
+
+
+@contextmanager
+def rebuilding(lake: str) -> Iterator[str]:
+    """Yield the place for a new lake. It replaces the old one when the block ends without an error."""
+    building = Path(lake, _BUILDING)
+    shutil.rmtree(building, ignore_errors=True)
+    try:
+        yield str(building)
+        building.rename(Path(lake, _BUILT))
+    finally:
+        shutil.rmtree(building, ignore_errors=True)
+    finish_replacement(lake)
+
+
+def finish_replacement(lake: str) -> None:
+    """Move a lake that is built into place, if there is one. This may be interrupted and repeated."""
+    built = Path(lake, _BUILT)
+    if is_bucket(lake) or not built.exists():
+        return
+    try:
+        if (built / LAKE_FILE).exists():  # it moves last, so nobody reads a mixture
+            Path(lake, LAKE_FILE).unlink(missing_ok=True)
+            for name in _OWN:
+                if Path(lake, name).exists():
+                    shutil.rmtree(Path(lake, name))
+                if (built / name).exists():
+                    shutil.copytree(
+                        built / name, Path(lake, name), copy_function=lambda old, new: Path(new).hardlink_to(old)
+                    )
+            (built / LAKE_FILE).rename(Path(lake, LAKE_FILE))
+        shutil.rmtree(built)
+    except OSError as error:
+        raise StorageUnavailable(
+            f"cannot replace the lake {lake}: {error.strerror}; fix that, and import again"
+        ) from None

@@ -1,0 +1,159 @@
+"""Checks that a table is one randomized test of independent units.
+
+Apart from the name of a column of experiments or counts, these checks look at values alone.
+"""
+# ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any, Final
+
+from operations.importing import names
+from operations.importing.choices import Answer, Choices, Question
+from operations.importing.columns import TableLayout, frequent_values
+from operations.importing.differences import CHANCE
+from operations.importing.names import own_name
+from sinks.files.sheets import Column, Sheet
+from sinks.files.text import cite
+
+_NEARLY_ALL: Final = 0.9
+_EVIDENT: Final = 10  # values that show a pattern; with fewer, it may be chance
+_MOST_REPEATS: Final = 5  # of one question for one variation
+_MOST_ANSWERS: Final = 10
+
+
+@dataclass(frozen=True)
+class Shape:
+    """A table whose rows have a variation. `variation` is its name in SQL, in one spelling."""
+
+    layout: TableLayout
+    variation: str
+    choices: Choices
+
+    def questions(self) -> Iterator[Question]:
+        """Yield what keeps the rows from being compared as they are."""
+        for check in (self._experiments, self._crossing, self._totals, self._pairs):
+            for question in check():
+                yield question._replace(severity="unfit")
+                return
+        yield from self._clusters()
+
+    @cached_property
+    def rows(self) -> Sheet:
+        """The rows with the further columns `unit` and `arm`."""
+        unit = self.layout.value("unit", "file || line")
+        rows = f"SELECT *, {unit} AS unit, {self.variation} AS arm FROM {self.layout.sheet.rows}"
+        return replace(self.layout.sheet, rows=f"(FROM ({rows}) WHERE unit IS NOT NULL AND arm IS NOT NULL)")
+
+    @cached_property
+    def arms(self) -> int:
+        [(count,)] = self.rows.select("count(DISTINCT arm)")
+        return int(count)
+
+    @cached_property
+    def _labels(self) -> list[Column]:
+        """The columns that may name something: those that are no metric, and whole numbers of unknown meaning."""
+        numbers = {number.reading.column: number for number in self.layout.numbers.values()}
+        metrics = {self.layout.sheet.column(metric.column) for metric in self.choices.metrics}
+        return [
+            column
+            for column in self.layout.others
+            if column not in metrics
+            if column not in numbers
+            or (not any(names.sense_of(column.title)) and self._is_whole(numbers[column].reading.value))
+        ]
+
+    def _is_whole(self, value: str) -> bool:
+        return not self.rows.select("1", f"WHERE {value} <> round({value}) LIMIT 1")
+
+    def _experiments(self) -> Iterator[Question]:
+        for column in self.layout.others:
+            if names.EXPERIMENT.fullmatch(own_name(column.title)) and not self.is_per_arm(column):
+                values = frequent_values(self.rows, column, _MOST_ANSWERS)
+                if len(values) > 1:
+                    answers = [Answer(Choices(where=((column.title, value),))) for value in values]
+                    text = f"The column {cite(column.title)} names several experiments. Which one is to be imported?"
+                    yield Question(text, [*answers, Answer(Choices(ignored=(column.title,)))])
+
+    def is_per_arm(self, column: Column) -> bool:
+        """Return whether a column only has another name for each variation, as in the exports of evaluation tools."""
+        [(values, pairs)] = self.rows.select(f"count(DISTINCT {column.text}), count(DISTINCT ({column.text}, arm))")
+        return bool(values == pairs == self.arms)
+
+    def _crossing(self) -> Iterator[Question]:
+        unit = self.layout.roles.get("unit")
+        if unit is None:
+            return
+        [(share,)] = self._over(
+            "SELECT min(arm) <> max(arm) AS is_crossing FROM {rows} GROUP BY unit", "avg(is_crossing::INT)"
+        )
+        if (share or 0) > 0.5:  # noqa: PLR2004 - most
+            yield Question(
+                f"{share:.0%} of the values of {cite(unit.column.title)} occur in several variations, so they were not "
+                "assigned to one. If all variations answered the same inputs, that needs a paired test, which "
+                "this tool lacks. If something else was assigned, name it with --unit, or use --rows-are-units.",
+                (),
+            )
+
+    def _totals(self) -> Iterator[Question]:
+        unit = self.layout.roles.get("unit")
+        is_said = self.choices.rows_are_units or "unit" in self.choices.columns
+        if is_said or (unit and own_name(unit.column.title) != "id"):  # totals may be numbered too
+            return
+        advice = "so rows look like totals of many units. Export one row per unit or call instead, unless each is one."
+        answers = [Answer(Choices(rows_are_units=True))]
+
+        for title in self.layout.numbers:
+            if names.COUNT_OF_UNITS.fullmatch(own_name(title)):
+                yield Question(f"There is a column {cite(title)}, {advice}", answers)
+        time = self.layout.roles.get("time")
+        if time and self._is_whole(f"epoch({time.value}) / 60") and self._is_balanced(time.value):
+            yield Question(
+                f"Each {cite(time.column.title)} has the same few rows for every variation, {advice}", answers
+            )
+
+    def _pairs(self) -> Iterator[Question]:
+        for column in self._labels:
+            if self._is_balanced(column.text):
+                yield Question(
+                    f"Each value of {cite(column.title)} occurs equally often in every variation, as if all had "
+                    "answered the same inputs. That needs a paired test, which this tool lacks. If the column means "
+                    "nothing, ignore it.",
+                    [Answer(Choices(ignored=(column.title,)))],
+                )
+
+    def _is_balanced(self, value: str) -> bool:
+        """Return whether nearly every value has the same few rows in each variation, which random assignment avoids."""
+        cells = f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, arm"
+        is_even = f"count(*) = {self.arms} AND min(n) = max(n) AND max(n) <= {_MOST_REPEATS}"
+        values = f"SELECT {is_even} AS is_even FROM ({cells}) GROUP BY value"
+        [(count, share)] = self._over(values, "count(*), avg(is_even::INT)")
+        return self.arms > 1 and count >= _EVIDENT and share >= _NEARLY_ALL
+
+    def _clusters(self) -> Iterator[Question]:
+        """Yield columns whose values have several units, all in one variation: these were assigned, not the units."""
+        for column in self._labels if self.arms > 1 else ():
+            values = f"""
+                SELECT min(arm) = max(arm) AS is_pure, min(unit) <> max(unit) AS is_shared FROM {{rows}}
+                WHERE {column.cell} IS NOT NULL GROUP BY {column.cell}"""
+            pure = "count_if(is_shared AND is_pure)"
+            [(count, shared, pure_count)] = self._over(values, f"count(*), count_if(is_shared), {pure}")
+            if (shared or 0) >= _EVIDENT and pure_count >= _NEARLY_ALL * shared and self._is_beyond_chance(pure_count):
+                yield Question(
+                    f"Each of the {count:,} values of {cite(column.title)} has its rows in one variation. If those "
+                    "were assigned, they are the units, and counting rows would overstate the evidence.",
+                    [Answer(Choices({"unit": column.title})), Answer(Choices(ignored=(column.title,)))],
+                )
+
+    def _is_beyond_chance(self, pure_values: int) -> bool:
+        """Return whether so many pairs of units hardly share a variation by chance, as they do in a split of 99:1."""
+        [(same,)] = self._over(
+            "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY arm", "sum(share * share)"
+        )
+        return bool(same < _NEARLY_ALL**2 and same**pure_values < CHANCE)
+
+    def _over(self, query: str, columns: str) -> list[tuple[Any, ...]]:
+        """Aggregate the result of a query, in which `{rows}` stands for the table."""
+        before, _, after = query.rpartition("{rows}")
+        return replace(self.rows, rows=f"({before}{self.rows.rows}{after})").select(columns)

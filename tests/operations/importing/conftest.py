@@ -1,0 +1,10 @@
+"""A new user's folder."""
+
+import pytest
+
+from tests.operations.importing.user import User
+
+
+@pytest.fixture
+def user(tmp_path):
+    return User(tmp_path)

@@ -1,0 +1,195 @@
+"""What a table does not settle is asked, and is never decided by a guess."""
+
+import os
+import pty
+import shlex
+import subprocess
+
+import pytest
+
+from contracts.errors import UnreadableTable
+from operations.importing.choices import Choices, settling_choices
+from operations.importing.names import Sense, control_of, sense_of
+from tests.commands import EVIDENCE, PYTHONPATH
+from tests.operations.importing.user import ARMS, at, tickets
+
+
+def share(control, candidate, yes=1, no=0):
+    return lambda n, x: yes if x < (control, candidate)[n % 2] else no
+
+
+def asked(plan):
+    return [(question.severity, str(question.answers[0]) if question.answers else "") for question in plan.questions]
+
+
+def metrics(plan):
+    return {
+        metric.name: (metric.role, metric.goal, metric.aggregate) for metric in plan.starters[0].contract.all_metrics
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "sense"),
+    [
+        ("Total cost (USD)", Sense("decrease", "sum")),
+        ("usage.cost", Sense("decrease", "sum")),
+        ("cost_per_session", Sense("decrease")),
+        ("latencyMs", Sense("decrease", "mean")),
+        *(
+            (name, Sense())
+            for name in ("score", "not_solved", "cost_savings", "time_on_page", "unresolved", "error_free")
+        ),
+    ],
+)
+def test_a_name_settles_only_what_it_must_mean(name, sense):
+    assert sense_of(name) == sense
+
+
+@pytest.mark.parametrize(
+    ("names", "control"),
+    [
+        (["candidate", "production"], "production"),
+        (["B", "A"], "A"),
+        (["1", "0"], "0"),
+        (["gpt-4.1", "gpt-4o"], None),
+        (["old", "baseline", "new"], None),
+        (["no", "maybe"], None),
+    ],
+)
+def test_the_control_is_not_chosen_by_the_alphabet(names, control):
+    assert control_of(names) == control
+
+
+def test_an_ordinary_table_leaves_nothing_open(user):
+    plan = user.plan(
+        tickets(cost=lambda _, x: f"${x:.4f}", plan=lambda _, x: "abc"[int(x * 3)], turns=lambda _, x: int(x * 9))
+    )
+    assert plan.questions == []
+    assert metrics(plan)["cost"] == ("guardrail", "decrease", "sum")
+    assert metrics(plan)["turns"][0] == "other"
+    assert plan.starters[0].contract.rollback_rules["worse_than_control"].metric == "solved"
+
+
+def several(n, _):
+    return f"c{n // 6 * 2 + n % 2}"
+
+
+OPEN = {
+    "goal": ({"hallucinated": share(0.1, 0.4)}, ("open", "--metric hallucinated:decrease")),
+    "goal without a measure of success": (
+        {"solved": None, "cost": lambda _, x: x, "score": lambda _, x: x},
+        ("open", "--metric score:decrease"),
+    ),
+    "control": ({"variation": lambda n, _: "xy"[n % 3 > 0]}, ("open", "--control y")),
+    "variation": (
+        {"variation": None, "model": lambda n, _: ("old", "new")[n % 2], "age_group": lambda _, x: "ab"[x < 0.5]},
+        ("open", "--variation age_group"),
+    ),
+    "aggregate": ({"ticket": several, "correct": share(0.5, 0.5)}, ("open", "--metric correct:mean")),
+    "a total in each row": ({"ticket": several, "cost": lambda n, _: n // 6 + 0.5}, ("open", "--metric cost:sum")),
+    "rows of few users": ({"distinct_id": lambda n, _: f"u{n % 40}"}, ("open", "--unit distinct_id")),
+    "numbered customers": ({"org": lambda n, _: n % 40}, ("open", "--unit org")),
+    "words": ({"state": share(0.9, 0.6, "done", "stuck")}, ("unused", "--metric state=done:increase")),
+    "empty cells": (
+        {"exception": lambda n, x: f"no. {n}" if n % 2 and x < 0.3 else ""},
+        ("unused", "--ignore exception"),
+    ),
+    "numbers in text": ({"took": lambda n, x: f"{100 + x * 300 + n % 2 * 150:.1f} ms"}, ("unused", "--ignore took")),
+    "experiments": ({"experiment_id": lambda n, _: "ab"[n % 3 > 0]}, ("unfit", "--where experiment_id=b")),
+    "same units": ({"ticket": lambda n, _: f"q{n // 2}"}, ("unfit", "")),
+    "same questions": ({"question": lambda n, _: f"why {n // 2}?"}, ("unfit", "--ignore question")),
+    "totals by their name": ({"ticket": None, "visitors": lambda _, x: int(x * 99)}, ("unfit", "--rows-are-units")),
+    "totals by their times": ({"ticket": None, "time": lambda n, _: at(n // 2 * 60)}, ("unfit", "--rows-are-units")),
+}
+
+
+@pytest.mark.parametrize(("columns", "expected"), OPEN.values(), ids=OPEN)
+def test_what_is_open_is_asked_and_the_first_answer_settles_it(user, columns, expected):
+    rows = tickets(**columns)
+    plan = user.plan(rows)
+    assert asked(plan)[0] == expected
+
+    for settled in settling_choices(Choices(), plan.questions[:1])[:1]:
+        options = {name: getattr(settled, name) for name in Choices.__dataclass_fields__}
+        again = user.plan(rows, **options | {"metrics": map(str, settled.metrics)})
+        assert plan.questions[0].text not in [question.text for question in again.questions]
+
+
+def test_the_column_with_a_control_is_the_variation(user):
+    plan = user.plan(
+        tickets(variation=None, age_group=lambda _, x: ("18-34", "35+")[x < 0.5], split=lambda n, _: ARMS[n % 2])
+    )
+    assert (plan.questions, [*plan.starters[0].contract.variations]) == ([], ["candidate", "control"])
+
+
+def test_a_stray_spelling_is_no_variation(user):
+    rows = tickets()
+    rows[0]["variation"], rows[2]["variation"] = "Control", "contrl"
+    assert [row.line for row in user.imports("x.csv", *rows).bad_rows] == [4]
+    assert user.query("SELECT variation, count(*) FROM units_x GROUP BY ALL") == [("candidate", 200), ("control", 199)]
+
+
+def test_words_statuses_and_calls_are_read(user):
+    columns = {
+        "solved": None,
+        "ticket": lambda n, _: f"c{n}" if n % 2 == 0 else f"c{n // 8 * 8 + 1}",  # four calls in each of the candidate's
+        "result": lambda n, _: ("PASS", "FAIL")[n % 2],
+        "spend": lambda n, _: 1 + n % 3 if n < 16 else 2,
+        "status": lambda n, _: "failure" if n == 3 else "success",
+    }
+    assert user.imports("x.csv", *tickets(**columns)).findings.open_questions == []
+    assert user.query("SELECT unit_id, result, spend, failed FROM units_x WHERE unit_id IN ('c0', 'c1')") == [
+        ("c0", 1, 1, False),
+        ("c1", 0, 8, True),
+    ]
+
+
+def test_each_experiment_of_a_file_gets_its_flag(user):
+    rows = tickets(experiment_id=lambda n, _: "ab"[n // 2 % 4 > 0])
+    with pytest.raises(UnreadableTable, match="names several experiments"):
+        user.imports("x.csv", *rows)
+    flags = [user.imports("x.csv", where=(("experiment_id", name),)).flags for name in "ab"]
+    assert flags == [["x_a"], ["x_b"]]
+    assert user.query("SELECT (SELECT count(*) FROM units_x_a), (SELECT count(*) FROM units_x_b)") == [(100, 300)]
+
+
+def run(user, *arguments, **streams):
+    variables = {"PYTHONPATH": PYTHONPATH, "PATH": os.environ["PATH"], "EVIDENCE_BOOTSTRAP_SERVERS": "127.0.0.1:1"}
+    return subprocess.run(
+        [*EVIDENCE, *arguments],
+        cwd=user.folder,
+        env=variables,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+        **streams,
+    )
+
+
+def test_the_printed_command_settles_all_questions(user):
+    rows = tickets(
+        2_000,
+        solved=None,
+        variation=lambda n, _: ("small", "tiny")[n % 2],
+        hallucinated=share(0.1, 0.25),
+        cost=lambda _, x: 1 + x,
+    )
+    findings = user.imports("x.csv", *rows).findings
+    assert len(findings.open_questions) == 2
+    assert user.contract("x").rollback_rules == {}
+
+    [command] = findings.commands
+    assert command.endswith("x.csv --control small --metric hallucinated:decrease --metric cost")
+    assert "Roll back tiny\nWorse on hallucinated" in run(user, *shlex.split(command)[1:]).stdout
+    assert user.query("SELECT count(*) FROM facts") == [(2_000,)]
+
+
+def test_a_terminal_asks(user):
+    user.save("x.csv", *tickets(1_000, solved=None, score=share(0.4, 0.7)))
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, b"yes\n2\n")
+    shown = run(user, "import", "--local", "x.csv", stdin=terminal, stderr=terminal).stdout
+    assert "2  --metric score:increase" in os.read(keyboard, 9_999).decode()
+    assert "Expand candidate" in shown
+    os.close(keyboard)
+    os.close(terminal)
