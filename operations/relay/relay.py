@@ -77,6 +77,7 @@ class Relay:
 
         topic_offsets(settings)
         self._admin = await_brokers(settings.librdkafka())
+        self._started_at = self._clock.now()
         self._at_start = offsets_of(self._admin, self.sources)
         for topic in self.sources.keys() - self._at_start.keys():
             problem = f"the topic {topic} does not exist; correct {self.sources[topic].file}"
@@ -181,6 +182,8 @@ class Relay:
         for place, partition in self.partitions.items():
             if partition.is_at_end:
                 partition.through = now
+            elif partition.next_offset >= partition.end:
+                partition.through = max(partition.through, self._started_at)
             mark = msgspec.json.encode(RelayMark(partition.through, partition.trouble[:500])).decode()
             offsets.append(TopicPartition(*place, partition.next_offset, mark))
         self._send_offsets(offsets)

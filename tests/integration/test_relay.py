@@ -140,6 +140,18 @@ def test_a_record_counts_once_after_a_kill(relayed):
     assert relayed.relay_to_end()[topic].records == 0
 
 
+def test_a_partition_without_events_holds_no_windows_after_it_was_relayed_to_its_end(relayed):
+    topic = relayed.source("calls", CALLS, partitions=1)
+    relayed.publish(topic, [{"type": "view"}])
+    began = Clock().now()
+    relay = Relay(relayed.settings, threading.Event(), stop_at_end=True)
+    relayed.publish(topic, [{"type": "view"}])
+    relay.run()
+    [source] = relayed.progress().sources
+    assert source.waiting == 1
+    assert source.through >= began
+
+
 def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, caplog):
     topic = relayed.source("calls", CALLS)
     renamed = [call(number, user=None, customer=f"u{number}") for number in (1, 2)]
@@ -204,6 +216,14 @@ def test_relays_share_partitions_and_follow_their_files(relayed):
     assert len(relayed.read(relayed.settings.outcomes_topic)) == 51
 
 
+def expose_now(deployment):
+    producer = deployment.producer()
+    event = {"event": "called", "flagKey": "route", "assignmentUnit": "user", "variation": "control"}
+    for unit in "abcdefgh":  # some in each partition
+        producer.produce(deployment.settings.exposures_topic, json.dumps(event | {"unitId": unit}), unit)
+    producer.flush(30)
+
+
 def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     deployment = relayed.deployment
     topic = relayed.source("calls", CALLS.replace("call}", "[call, view]}", 1), partitions=1)
@@ -215,24 +235,14 @@ def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     relay = Relay(relayed.settings, stop)
     monkeypatch.setattr(stop, "is_set", lambda: relay.publisher.tally(topic).records > 0)
     relay.run()
-    producer = deployment.producer()
-    for number in range(1, 9):
-        event = {
-            "event": "e",
-            "flagKey": "route",
-            "assignmentUnit": "user",
-            "unitId": f"u{number}",
-            "variation": "control",
-        }
-        producer.produce(relayed.settings.exposures_topic, json.dumps(event), event["unitId"])
-    producer.flush(30)
-
+    expose_now(deployment)
     deployment.read_to_end()
     assert deployment.facts() == []
     status = look(relayed.settings, Clock().now())
     assert status.problems[0].text.startswith(f"The relay is 10 d behind in {topic}: 1 records wait")
 
     relayed.relay_to_end()
+    expose_now(deployment)
     deployment.read_to_end()
     assert [(fact["unit_id"], fact["outcomes"]) for fact in deployment.facts()] == [("u0", 1)]
 
@@ -279,7 +289,7 @@ def test_the_guide_leads_from_a_topic_to_a_readout(apache, settings_for, tmp_pat
     trial = terminal.type("evidence relay --try 20; echo exit $?")
     assert "exposure; a worker would refuse it: unknown_flag" in trial
     assert "events.1.fields.cost: properties.cost_cent matches nothing; did you mean properties.cost_cents?" in trial
-    assert "events.1.fields.solved: properties.status has a value that map lacks, in 5 of the records" in trial
+    assert "events.1.fields.solved: properties.status has a value that map lacks, in 6 of the records" in trial
     assert trial.endswith("exit 1\n")
 
 
