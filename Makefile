@@ -55,6 +55,9 @@ lint: venv ## ruff, mypy, import-linter
 
 bench: venv ## benchmark the hot path, then the whole pipeline against simpler alternatives; takes minutes
 	$(BIN)/pytest benchmarks --benchmark-only --benchmark-columns=min,median,rounds
+	$(BIN)/python -m benchmarks.live
+	$(BIN)/python -m benchmarks.backlogs users
+	$(BIN)/python -m benchmarks.backlogs spellings
 	$(BIN)/python -m benchmarks.open_units
 	$(BIN)/python -m benchmarks.end_to_end
 	$(BIN)/python -m benchmarks.shapes

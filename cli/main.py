@@ -26,30 +26,41 @@ class Listed(NamedTuple):
     summary: str
 
 
-COMMANDS: Final = {
-    "demo": Listed("cli.demo", "demo", "Run a sample A/B test with injected faults on an embedded broker."),
-    "import": Listed("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
-    "topics": Listed("cli.topics", "topics", "Create, check or adopt the Kafka topics."),
-    "worker": Listed("cli.worker", "worker", "Read the topics and write facts to the lake."),
-    "relay": Listed("cli.relay", "relay", "Publish the records of existing topics as events."),
-    "readout": Listed("cli.readout", "readout", "Recommend the next step: expand, continue, pause or roll back."),
-    "plan": Listed("cli.plan", "plan", "Estimate the sample size and duration of a test."),
-    "serve": Listed("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),
-    "signals": Listed("cli.signals.cli", "signals", "List rollback signals, or explain one."),
-    "signals ack": Listed("cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."),
-    "respond": Listed("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
-    "backtest": Listed("cli.signals.cli", "backtest", "Run a flag's rollback rules on past data."),
-    "unit": Listed("cli.unit", "unit", "Show one unit's records, and whether it counts."),
-    "forget": Listed("cli.forget", "forget", "Permanently delete units from the lake."),
-    "query": Listed("cli.query.cli", "query", "Query the lake with SQL."),
-    "export": Listed("cli.export", "export", "Export a Delta log for warehouses."),
-    "status": Listed("cli.status", "status", "Show consumer lag, blockers and open signals."),
-    "dlq": Listed("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
-    "doctor": Listed("cli.doctor", "doctor", "Diagnose problems in the producers."),
-    "contracts": Listed("cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."),
-    "verify": Listed("cli.verify", "verify", "Audit the lake against the topics."),
-    "traffic": Listed("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),
+_GROUPS: Final = {
+    "Get started": {
+        "demo": Listed("cli.demo", "demo", "Run a sample A/B test on an embedded broker."),
+        "import": Listed("cli.importing", "import_files", "Import past data from CSV, Parquet or JSON Lines."),
+        "traffic": Listed("cli.demo", "traffic", "Publish synthetic events for all flags until stopped."),
+    },
+    "Decide on a release": {
+        "contracts": Listed("cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."),
+        "plan": Listed("cli.plan", "plan", "Estimate the sample size and duration of a test."),
+        "readout": Listed("cli.readout", "readout", "Say whether to expand, continue, pause or roll back."),
+        "serve": Listed("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),
+        "backtest": Listed("cli.signals.cli", "backtest", "Run a flag's rollback rules on past data."),
+    },
+    "Analyse": {
+        "query": Listed("cli.query.cli", "query", "Query the lake with SQL."),
+        "unit": Listed("cli.unit", "unit", "Show one unit's records, and whether it counts."),
+        "export": Listed("cli.export", "export", "Export results as Parquet, or a Delta log."),
+    },
+    "Run the pipeline": {
+        "topics": Listed("cli.topics", "topics", "Create, check or adopt the Kafka topics."),
+        "worker": Listed("cli.worker", "worker", "Read the topics and write facts to the lake."),
+        "relay": Listed("cli.relay", "relay", "Publish the records of existing topics as events."),
+        "doctor": Listed("cli.doctor", "doctor", "Diagnose problems in the producers."),
+        "verify": Listed("cli.verify", "verify", "Audit the lake against the topics."),
+        "forget": Listed("cli.forget", "forget", "Permanently delete units from the lake."),
+    },
+    "On call": {
+        "status": Listed("cli.status", "status", "Show consumer lag, blockers and open signals."),
+        "signals": Listed("cli.signals.cli", "signals", "List rollback signals, or explain one."),
+        "signals ack": Listed("cli.signals.cli", "acknowledge", "Acknowledge a severe issue that holds a release."),
+        "respond": Listed("cli.respond", "respond", "Follow rollback signals: roll back, verify and notify."),
+        "dlq": Listed("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
+    },
 }
+COMMANDS: Final = {name: listed for group in _GROUPS.values() for name, listed in group.items()}
 
 
 def main() -> None:
@@ -92,8 +103,17 @@ def _print_version(is_asked: bool) -> None:  # noqa: FBT001 - typer calls it
 def _evidence(
     _: Annotated[bool, typer.Option("--version", help="Print the version.", callback=_print_version)] = False,
 ) -> None:
-    """Turn exposures, outcomes and guardrails from Kafka into Parquet facts, each exactly once."""
+    """A/B tests and canary releases for AI features, from Kafka to a release decision."""
     former.drop_settings()
+
+
+def _hide_type_of_switches(command: Any, ctx: typer.Context) -> None:  # noqa: ANN401 - see `load_command`
+    """Keep the help from showing `<bool>` beside options that take no value."""
+    for parameter in command.get_params(ctx):
+        if getattr(parameter, "is_flag", False):
+            parameter.metavar = ""
+    for subcommand in getattr(command, "commands", {}).values():
+        _hide_type_of_switches(subcommand, ctx)
 
 
 class _Commands(TyperGroup):
@@ -101,13 +121,23 @@ class _Commands(TyperGroup):
 
     def __init__(self, **options: Any) -> None:  # noqa: ANN401 - those of typer
         super().__init__(**options)
-        self.commands = {name: TyperCommand(name, help=listed.summary) for name, listed in COMMANDS.items()}
+        self.commands = {
+            name: TyperCommand(name, help=listed.summary, rich_help_panel=title)
+            for title, group in _GROUPS.items()
+            for name, listed in group.items()
+        }
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - see `load_command`
+        _hide_type_of_switches(self, ctx)
+        super().format_help(ctx, formatter)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - see `load_command`
         for words in (2, 1):  # `signals` takes an ID, so it cannot be the group of `signals ack`
             name = " ".join(args[:words])
             if name in COMMANDS or name in former.COMMANDS:
-                return name, load_command(name), args[words:]
+                command = load_command(name)
+                _hide_type_of_switches(command, ctx)
+                return name, command, args[words:]
         return super().resolve_command(ctx, args)  # raises the usual error
 
 

@@ -126,6 +126,12 @@ def test_links_work(page: str) -> None:
             assert not anchor or anchor in anchors(linked), target
 
 
+def test_the_index_names_every_page() -> None:
+    assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"README.md"} <= {
+        *re.findall(r"\]\(([^)#]+)", docs("README"))
+    }
+
+
 def anchors(page: Path) -> set[str]:
     """Return the anchors of the page's headings."""
     headings = [line.lower() for line in re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)]

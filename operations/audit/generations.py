@@ -19,7 +19,7 @@ from contracts.durations import DAY
 from contracts.errors import LakeError
 from contracts.placement import murmur2_partition
 from operations.audit.offsets import SCHEMAS, VIEWS
-from operations.audit.report import CHECKS_OF_TOPICS, Report
+from operations.audit.report import CHECKS_OF_TOPICS, EARLIER_GENERATIONS, Report
 from operations.audit.scratch import Scratch
 from sinks.committing.archives import WITHOUT_ROWS, ranges, ranges_by_log, table_files
 from sinks.committing.lineage import Lineage, newest_manifests
@@ -67,7 +67,7 @@ def audit_earlier_generations(storage: Storage, report: Report, scratch: Path | 
     units = [_UNITS.empty_table()]
     if not storage.list("generations"):
         return units[0]
-    report.undone("records of earlier generations, and their units, are not compared with topics", *CHECKS_OF_TOPICS)
+    report.undone(EARLIER_GENERATIONS, *CHECKS_OF_TOPICS)
 
     with closing(Scratch(_TABLES, scratch)) as rows:
         try:

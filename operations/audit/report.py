@@ -35,6 +35,9 @@ CHECKS_OF_UNITS: Final = ("facts", "events", "unjoined", "open")  # the checks t
 CHECKS_OF_TOPICS: Final = ("input", "refused", *CHECKS_OF_UNITS, "unit events", "dead letters", "copies")
 """The checks that need the topics."""
 
+EARLIER_GENERATIONS: Final = "records of earlier generations, and their units, are not compared with topics"
+"""Why checks are incomplete after a change of topics. It holds for ever and needs no action, unlike other reasons."""
+
 _EXAMPLES: Final = 5  # printed of each check
 
 
@@ -55,10 +58,16 @@ class Check:
             return "wrong"
         return "not done" if self.undone else "ok"
 
+    @property
+    def obstacles(self) -> list[str]:
+        """Why the check could not look at all that it should."""
+        return [why for why in self.undone if why != EARLIER_GENERATIONS]
+
     def lines(self) -> Iterator[str]:
         """Yield one line, and if something is wrong, examples and what to do."""
         counts = [f"{count:,} {what}" for what, count in (*self.wrong.items(), *self.counts.items())]
-        yield f"{self.name:<13} {self.status.upper() if self.wrong else self.status:<9} {', '.join(counts)}".rstrip()
+        status = "not done" if self.obstacles else "ok"
+        yield f"{self.name:<13} {'WRONG' if self.wrong else status:<9} {', '.join(counts)}".rstrip()
         if self.wrong:
             for line in (*self.examples, f"to fix it: {CHECKS[self.name][1]}"):
                 yield f"{'':<24}{line}"
@@ -121,7 +130,10 @@ class Report:
         """Yield the lines of each check, why some could not be done, and the verdict."""
         for check in self.checks:
             yield from check.lines()
-        yield from dict.fromkeys(f"not done: {why}" for check in self.checks for why in check.undone)
+        yield from dict.fromkeys(f"not done: {why}" for check in self.checks for why in check.obstacles)
+        has_changed_topics = any(EARLIER_GENERATIONS in check.undone for check in self.checks)
+        if has_changed_topics:
+            yield "records from before the last change of topics are checked by their files and offsets, not with Kafka"
         for table, since in self.kept_since.items():
             yield f"deleted because of their age: {table} of windows that began before {format_time(since)[:10]}"
         for gap in self.gaps:
@@ -130,10 +142,11 @@ class Report:
             yield f"recorded gap ({gap.reason}): {place}; records lost: {records}"
         if wrong := [check.name for check in self.checks if check.wrong]:
             yield f"verdict: wrong: {', '.join(wrong)}"
-        elif undone := [check.name for check in self.checks if check.undone]:
+        elif undone := [check.name for check in self.checks if check.obstacles]:
             yield f"verdict: nothing wrong; not fully checked: {', '.join(undone)}"
         else:
-            yield "verdict: the lake matches its input" + (", except for the recorded gaps" if self.gaps else "")
+            since = " since the last change of topics" if has_changed_topics else ""
+            yield f"verdict: the lake matches its input{since}{', except for the recorded gaps' if self.gaps else ''}"
 
     def as_json(self) -> dict[str, Any]:
         checks = [check.as_json() for check in self.checks]

@@ -3,7 +3,7 @@
 import json
 import sys
 from collections.abc import Callable
-from importlib.metadata import version
+from importlib.metadata import metadata, version
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -134,16 +134,24 @@ def test_the_version_is_that_of_the_package(evidence: Run) -> None:
     assert evidence("--version") == (Exit.FINE, f"evidence {version('evidence-pipeline')}\n", "")
 
 
+def test_the_help_the_package_and_the_readme_have_one_tagline(evidence: Run) -> None:
+    tagline = metadata("evidence-pipeline")["Summary"]
+    assert tagline in " ".join(evidence("--help").out.split())
+    assert f"**{tagline}**" in (Path(__file__).parents[2] / "README.md").read_text()
+
+
 def test_help_names_every_command(evidence: Run) -> None:
     ended = evidence("--help")
     assert ended.code == Exit.FINE
     assert all(f" {command} " in ended.out for command in COMMANDS)
+    assert "<bool>" not in ended.out
 
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_has_help(evidence: Run, command: str) -> None:
     ended = evidence(command, "--help")
     assert (ended.code, f"Usage: evidence {command} " in ended.out) == (Exit.FINE, True)
+    assert "<bool>" not in ended.out
 
 
 def test_a_group_of_commands_without_one_shows_its_help(evidence: Run) -> None:

@@ -165,6 +165,7 @@ def test_the_documented_rights_are_enough(apache: ApacheKafka, deploy: Callable[
     secure = deployment.with_settings(bootstrap_servers=apache.secure, **_secure(apache, "PLAIN"))
     allow(apache, ResourceType.GROUP, secure.settings.group, on_group)
     options = {"worker": ["--stop-at-end"], "dlq dismiss": ["--reason", "schema_violation"]}
+    options |= {"forget": ["u1"], "topics adopt": ["--yes"]}
     ended = secure.evidence(*command.split(), *options.get(command, []))
     assert ended.returncode in {0, 1, 4}, ended.stderr
     assert "uthoriz" not in ended.stderr + ended.stdout

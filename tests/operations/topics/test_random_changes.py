@@ -120,6 +120,9 @@ def play(lake: object, seed: int, changes: int) -> None:
     assert facts == expected_facts(stream)
     assert counts == (others["without a flag"], others["invalid"], 0, changes + 1)
     world.assert_sound()
+    said = "\n".join(world.audit().lines())
+    assert "not done" not in said
+    assert "verdict: the lake matches its input since the last change of topics" in said
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "2"))))
