@@ -145,8 +145,8 @@ class Report:
         elif undone := [check.name for check in self.checks if check.obstacles]:
             yield f"verdict: nothing wrong; not fully checked: {', '.join(undone)}"
         else:
-            since = " since the last change of topics" if has_changed_topics else ""
-            yield f"verdict: the lake matches its input{since}{', except for the recorded gaps' if self.gaps else ''}"
+            scope = " since the last change of topics" if has_changed_topics else ""
+            yield f"verdict: the lake matches its input{scope}{', except for the recorded gaps' if self.gaps else ''}"
 
     def as_json(self) -> dict[str, Any]:
         checks = [check.as_json() for check in self.checks]
