@@ -42,6 +42,9 @@ NO_EVENTS: Final = Stream(SHAPES["plain"], 0, {"chat.yaml": FLAG})
 DAY: Final = 24 * HOUR
 DAYS: Final = 14
 
+_BINARY: Final = "binary CloudEvents"
+_FRAMED: Final = "a schema ID"
+
 Event = dict[str, Any]
 
 
@@ -59,7 +62,9 @@ SPELLINGS: Final[Mapping[str, Callable[[Event], Event]]] = {
     "snake_case": _snake_case,
     "a further text field": lambda event: event | {"service": "chat"},
     "numbers as strings": lambda event: {name: _quoted(value) for name, value in event.items()},
-    "CloudEvents": _cloudevent,
+    "structured CloudEvents": _cloudevent,
+    _BINARY: lambda event: event,
+    _FRAMED: lambda event: event,
 }
 """Each changes the template of an event. A value in angle brackets is written without quotes."""
 
@@ -115,11 +120,24 @@ def fortnight(users: int, spelling: str = "plain") -> Iterator[Message]:
 
 def _values(user: int, ms: int) -> dict[str, Any]:
     unit = f"user_{user:08}"
-    return {"unit": unit, "variation": VARIATIONS[user % 2], "ms": ms, "time": format_time(ms * 1_000), "id": ms}
+    return {
+        "unit": unit,
+        "variation": VARIATIONS[user % 2],
+        "ms": ms,
+        "time": format_time(ms * 1_000),
+        "id": f"{user}-{ms}",
+    }
 
 
 def _message(kind: Kind, spelling: str, values: Mapping[str, Any]) -> Message:
-    return Message(kind, values["unit"].encode(), (_template(kind, spelling) % values).encode(), 0)
+    value = (_template(kind, spelling) % values).encode()
+    if spelling == _FRAMED:
+        value = b"\0\0\0\0\1" + value
+    attributes = (
+        {"specversion": "1.0", "type": "chat", "source": "/chat", "id": values["id"]} if spelling == _BINARY else {}
+    )
+    headers = tuple((f"ce_{name}", str(text).encode()) for name, text in attributes.items())
+    return Message(kind, values["unit"].encode(), value, 0, headers=headers)
 
 
 @cache

@@ -66,7 +66,7 @@ class Service:
         return sent
 
     def send(self, message: Message) -> None:
-        self.producer.produce(self.topics[message.kind], message.value, message.key)
+        self.producer.produce(self.topics[message.kind], message.value, message.key, headers=[*message.headers])
 
 
 def main() -> None:

@@ -16,7 +16,7 @@ A byte order mark before the value is skipped.
 import hashlib
 from base64 import b64decode
 from codecs import BOM_UTF8
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -89,7 +89,7 @@ _required: Final = attrgetter(*_ATTRIBUTES)
 _LONGEST_ID: Final = 256  # characters of an event ID
 
 
-class _Envelope(msgspec.Struct):
+class _Envelope(msgspec.Struct, gc=False):
     """The value in structured mode, or the headers in binary mode. Other attributes are not read."""
 
     specversion: Any = None
@@ -102,6 +102,7 @@ class _Envelope(msgspec.Struct):
 
 
 _READ: Final = msgspec.json.Decoder(_Envelope).decode
+_WRITE: Final = msgspec.json.Encoder().encode
 
 
 def in_headers(headers: Headers) -> bool:
@@ -121,9 +122,7 @@ def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
         by_name = dict(headers)
         media = _media_type(by_name.get(_CONTENT_TYPE) or b"")
         if not media.startswith(_MEDIA):
-            attributes: Iterable[Any] = map(_text, map(by_name.get, _HEADERS))
-            binary = _Envelope(*attributes)
-            return Opened(text, _event_id(binary), _time(binary))
+            return _opened(_in_binary_mode(by_name), text)
         if media != f"{_MEDIA}+json":
             remedy = f"Input should be one event as {_MEDIA}+json; publish a record for each event"
             raise broken("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
@@ -136,9 +135,7 @@ def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
         envelope = _envelope(text) if b'"specversion"' in text else None
         if envelope is None or {*map(type, _required(envelope))} != {str}:
             return None
-    event_id = _event_id(envelope)
-    time = _time(envelope)
-    return Opened(_data(envelope), event_id, time)
+    return _opened(envelope)
 
 
 def _envelope(text: bytes) -> _Envelope | None:
@@ -164,35 +161,41 @@ def _data(envelope: _Envelope) -> bytes:
         raise broken("bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents") from None
 
 
-def _event_id(envelope: _Envelope) -> str:
-    """Return one text for source and ID, which together identify an event; the SHA-256 of a long one.
+def _opened(envelope: _Envelope, text: bytes | None = None) -> Opened:
+    """Return the event of an envelope, which is `text` in binary mode. Raises Broken.
 
-    Raises Broken unless the envelope has all that it must have.
+    Source and ID together identify an event; long ones are replaced by their SHA-256.
     """
-    for place, value in enumerate(_required(envelope)):
+    source, number, time = envelope.source, envelope.id, envelope.time
+    is_complete = type(source) is type(number) is type(envelope.type) is str and source and number and envelope.type
+    if not is_complete or envelope.specversion != "1.0" or not (time is None or type(time) is str):
+        raise _broken_attribute(envelope)
+
+    event_id = _WRITE((source, number)).decode()
+    if len(event_id) > _LONGEST_ID:
+        event_id = f"sha256:{hashlib.sha256(event_id.encode()).hexdigest()}"
+    return Opened(_data(envelope) if text is None else text, event_id, time)
+
+
+def _broken_attribute(envelope: _Envelope) -> Broken:
+    for name, value in zip(_ATTRIBUTES, _required(envelope), strict=True):
         if not value or not isinstance(value, str):
-            raise broken(
-                "bad_framing", (_ATTRIBUTES[place],), "Input should be a text that is not empty", "cloudevents"
-            )
+            return broken("bad_framing", (name,), "Input should be a text that is not empty", "cloudevents")
     if envelope.specversion != "1.0":
-        raise broken("bad_framing", ("specversion",), "Input should be 1.0; update the producer's SDK", "cloudevents")
-
-    text = msgspec.json.encode([envelope.source, envelope.id]).decode()
-    return text if len(text) <= _LONGEST_ID else f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"
+        return broken("bad_framing", ("specversion",), "Input should be 1.0; update the producer's SDK", "cloudevents")
+    return broken("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
 
 
-def _time(envelope: _Envelope) -> str | None:
-    if envelope.time is None or isinstance(envelope.time, str):
-        return envelope.time
-    raise broken("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
-
-
-def _text(value: bytes | None) -> str | None:
-    """Return the text of a header; an empty one if it is not UTF-8."""
-    try:
-        return None if value is None else value.decode()
-    except UnicodeDecodeError:
-        return ""
+def _in_binary_mode(headers: Mapping[str, bytes | None]) -> _Envelope:
+    """Return the attributes in headers; one that is not UTF-8 is empty."""
+    attributes: list[Any] = []
+    for name in _HEADERS:
+        value = headers.get(name)
+        try:
+            attributes.append(None if value is None else value.decode())
+        except UnicodeDecodeError:
+            attributes.append("")
+    return _Envelope(*attributes)
 
 
 @lru_cache(maxsize=16)

@@ -250,7 +250,8 @@ def _headers(lists: Sequence[Headers]) -> pa.ListArray:
     if not any(lists):
         return pa.nulls(len(lists), pa.list_(_HEADER))
     flat = list(chain.from_iterable(lists))
-    keys, values = pa.array([key for key, _ in flat], pa.string()), pa.array([value for _, value in flat], pa.binary())
+    keys = pa.array([key for key, _ in flat], pa.string())
+    values = pa.array([value for _, value in flat], pa.binary())
     pairs = pa.StructArray.from_arrays([keys, values], fields=list(_HEADER))
     return pa.ListArray.from_arrays(_ends([each or None for each in lists], [each for each in lists if each]), pairs)
 
