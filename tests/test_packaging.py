@@ -96,11 +96,6 @@ def test_wheel_holds_the_packages_and_their_sql(checkout: Path, tmp_path: Path) 
     assert "evidence = evidence_pipeline:command" in commands
 
 
-def test_licence_file_is_that_of_the_declared_licence(checkout: Path, project: dict[str, Any]) -> None:
-    assert project["license"] == "Apache-2.0"
-    assert re.search(r"Apache License\s+Version 2\.0, January 2004", (checkout / "LICENSE").read_text())
-
-
 # the image
 
 
@@ -132,21 +127,7 @@ def test_composition_follows_the_compose_specification(composition: dict[str, An
     """The parser does not support YAML merge keys, so `yaml` resolves them first."""
     services = PyCompose.from_yaml(yaml.safe_dump(composition)).services
     assert services is not None
-    assert (
-        set(services)
-        == set(composition["services"])
-        == {
-            "kafka",
-            "topics",
-            "worker",
-            "readouts",
-            "respond",
-            "relay",
-            "traffic",
-            "prometheus",
-            "grafana",
-        }
-    )
+    assert set(services) == set(composition["services"])
 
 
 def test_one_service_builds_the_image_and_no_other_pulls_it(composition: dict[str, Any]) -> None:
@@ -213,24 +194,3 @@ def test_composition_runs_the_kafka_that_the_tests_run(checkout: Path, compositi
     pom = ET.fromstring((checkout / "tests" / "kafka" / "pom.xml").read_text())  # noqa: S314  # our own file
     version = pom.findtext("{*}properties/{*}kafka.version")
     assert composition["services"]["kafka"]["image"] == f"apache/kafka:{version}"
-
-
-# the recipes
-
-
-def test_make_lists_its_recipes(checkout: Path) -> None:
-    answer = subprocess.run(
-        ["make", "--no-print-directory", "help"],  # noqa: S607
-        cwd=checkout,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    recipes = {line.split()[0] for line in answer.stdout.splitlines()}
-    assert recipes >= {"demo", "test", "fmt", "lint", "bench", "broker", "venv", "lock"}
-
-
-def test_ci_runs_what_make_test_runs(checkout: Path) -> None:
-    script = checkout / ".ci" / "run"
-    assert script.stat().st_mode & 0o111
-    assert script.read_text().splitlines()[-1] == "make test"

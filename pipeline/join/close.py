@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -89,38 +90,53 @@ def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[
     Raises OutOfMemory if a single unit has more events than fit.
     """
     size = memory // _PIECES
-    row_ids, closed = units_to_decide(given)
+    row_ids, closed_windows = units_to_decide(given)
     fate = np.full(len(row_ids), UNDECIDED, np.int8)
     for part in parts(given, row_ids, memory, free):
-        events, windows = read_events(given, row_ids[part], closed, size)
-        fates = decide(given, events, windows)
-        _write_events_and_facts(given, events, fates, write, size)
-        fate[part] = fates.fate
-        del events, windows, fates  # free their memory before the next part is read
-    _write_unjoined(given, row_ids[fate > JOINED], Coded(fate[fate > JOINED].astype(np.int64), FATES), write, size)
+        fate[part] = _close_units(given, row_ids[part], closed_windows, write, size)
 
-    # The last window that may take an event starts `allowed_earliness` after it.
-    past = {flag: given.passed - each.longest_window - given.allowed_earliness for flag, each in given.horizons.items()}
-    # Closing everything decides no other event of these times: it must not make later ones late.
-    horizons = {
-        flag: each.model_copy(update={"decided_through": max(past[flag], each.decided_through)})
-        for flag, each in given.horizons.items()
-    }
+    is_unjoined = fate > JOINED
+    _write_unjoined(given, row_ids[is_unjoined], Coded(fate[is_unjoined].astype(np.int64), FATES), write, size)
+
+    horizons = {}
+    past_events = {}
+    past_windows = {}
+    for flag, horizon in given.horizons.items():
+        # The last window that may take an event starts `allowed_earliness` after it.
+        past = given.passed - horizon.longest_window - given.allowed_earliness
+        # Closing everything decides no other event of these times: it must not make later ones late.
+        decided_through = max(past, horizon.decided_through)
+        horizons[flag] = horizon.model_copy(update={"decided_through": decided_through})
+        past_events[flag] = END_OF_TIME if given.everything else decided_through
+        # An undecided event may be a window long after the last one that ended, and is `outside_window` for as long.
+        past_windows[flag] = past - horizon.longest_window
+
     late = row_ids[fate == LATE]
-    new = all_row_ids(given.new)
-    new += len(given.old) * PER_SOURCE  # row IDs number the new sources after the old ones
-    decided = row_ids[given.is_new(row_ids) & (fate != UNDECIDED)]
     return Closed(
-        waiting=np.delete(new, np.searchsorted(new, decided)),
+        waiting=_new_except(given, row_ids[fate != UNDECIDED]),
         forgotten=_forgotten(given, late, horizons),
         horizons=horizons,
-        past_events={
-            flag: END_OF_TIME if given.everything else each.decided_through for flag, each in horizons.items()
-        },
-        # An undecided event may be a window long after the last one that ended, and is `outside_window` for as long.
-        past_windows={flag: past[flag] - each.longest_window for flag, each in horizons.items()},
+        past_events=past_events,
+        past_windows=past_windows,
         dead_letters=_dead_letters(given, {"late": late, "no_exposure": row_ids[fate == NO_EXPOSURE]}, size),
     )
+
+
+def _close_units(
+    given: CloseInput, row_ids: RowIds, closed_windows: pa.Table, write: Write, size: int
+) -> npt.NDArray[np.int8]:
+    """Decide all events of some units, and write their facts and joined events. Return the fate of each event."""
+    events, windows = read_events(given, row_ids, closed_windows, size)
+    fates = decide(given, events, windows)
+    _write_events_and_facts(given, events, fates, write, size)
+    return fates.fate
+
+
+def _new_except(given: CloseInput, decided: RowIds) -> RowIds:
+    """Return the new events that are not among the decided ones."""
+    new = all_row_ids(given.new)
+    new += len(given.old) * PER_SOURCE  # row IDs number the new sources after the old ones
+    return np.delete(new, np.searchsorted(new, decided[given.is_new(decided)]))
 
 
 def _forgotten(given: CloseInput, late: RowIds, horizons: Mapping[str, Horizon]) -> RowIds:
@@ -139,30 +155,38 @@ def _forgotten(given: CloseInput, late: RowIds, horizons: Mapping[str, Horizon])
 
 def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, write: Write, size: int) -> None:
     """Write the joined events, and the facts of the windows that close."""
-    windows, closing = fates.windows, fates.closing
-    # `windows` has those that stay open, too; facts are numbered without them.
-    fact, opener = np.full(len(windows), -1), windows.opener[closing]
-    fact[closing] = np.arange(len(closing))
-    start, variation = windows.start[closing], events.variation.at(opener)
+    windows = fates.windows
+    closing = fates.closing
+    opener = windows.opener[closing]
+    start = windows.start[closing]
+    variation = events.variation.at(opener)
     facts = Facts(events.contract.at(opener), start, windows.end[closing], windows.crossing()[closing])
+
+    # `windows` has those that stay open, too; facts are numbered without them.
+    fact_of_window = np.full(len(windows), -1)
+    fact_of_window[closing] = np.arange(len(closing))
+
     # Each event is read once, for its own row and for what it adds to its fact. So facts come last.
-    joins = np.flatnonzero(fates.fate == JOINED)
-    for some, rows in _records_at(given, events.row_ids[joins], _OF_JOINED, size):
-        mine = joins[some]
-        fact_of_event, is_mismatched, values = fact[fates.window[mine]], fates.is_mismatched[mine], rows["values"]
-        facts.add(rows, fact_of_event, events.rank[mine], is_mismatched)
-        values = values.combine_chunks()
+    joined = np.flatnonzero(fates.fate == JOINED)
+    for piece, rows in _records_at(given, events.row_ids[joined], _OF_JOINED, size):
+        event = joined[piece]
+        fact = fact_of_window[fates.window[event]]
+        is_mismatched = fates.is_mismatched[event]
+        facts.add(rows, fact, events.rank[event], is_mismatched)
+
+        values = rows["values"].combine_chunks()
         is_result = Coded.of(rows["kind"]).where("exposure".__ne__)
-        others = {
-            "fact_variation": variation.at(fact_of_event).texts(),
-            "window_start": pa.array(start[fact_of_event], TIMESTAMP),
-            "attributes": kept_attributes(events.contract.at(mine), rows["attributes"], is_result),
+        computed = {
+            "fact_variation": variation.at(fact).texts(),
+            "window_start": pa.array(start[fact], TIMESTAMP),
+            "attributes": kept_attributes(events.contract.at(event), rows["attributes"], is_result),
             "mismatched": pa.array(is_mismatched),
             "values": pa.MapArray.from_arrays(values.offsets, values.keys, values.items),  # none instead of null
         }
-        write("events", table_of(rows, others, EVENTS))
-    for some, rows in pieces_at(given.sources, events.row_ids[opener], OF_OPENERS, size):
-        write("facts", facts.rows(some, rows, given.partition, given.checkpoint))
+        write("events", table_of(rows, computed, EVENTS))
+
+    for piece, rows in pieces_at(given.sources, events.row_ids[opener], OF_OPENERS, size):
+        write("facts", facts.rows(piece, rows, given.partition, given.checkpoint))
 
 
 def _write_unjoined(given: CloseInput, row_ids: RowIds, reason: Coded, write: Write, size: int) -> None:

@@ -112,9 +112,11 @@ class Staging:
             strict_through=base.strict_through,
             generation=base.generation,
         )
+
         self._residue = []  # `_write` adds the windows that close now, and the last line the older ones
         closed = close(given, self._write, memory)
-        self._horizons, self.dead_letters = dict(closed.horizons), closed.dead_letters
+        self._horizons = dict(closed.horizons)
+        self.dead_letters = closed.dead_letters
         self._close = Close(
             seq=self._stamp.seq,
             closed_through=given.watermark,
@@ -123,6 +125,7 @@ class Staging:
             everything=given.everything,
             next_offsets=self._unsaved.next_offsets,
         )
+
         rest = []
         for number, segment in enumerate([*new, None], len(given.old)):  # None for events in memory
             waiting = in_source(closed.waiting, number)
@@ -132,6 +135,7 @@ class Staging:
                 rest.append(waiting)
             else:
                 stay.append(segment.model_copy(update={"awaits_close": False}))
+
         self._segments = self._aged(stay, SEGMENT, "event_time", closed.past_events, write_segment)
         batches = pieces_at(given.sources, np.concatenate(rest), SEGMENT.names, size=0)  # `write_segment` gathers them
         self._segments += self._written(write_segment, (rows for _, rows in batches))
@@ -147,8 +151,12 @@ class Staging:
 
     def manifest(self, now: int) -> Manifest:
         """Return the manifest that names all that was written, created at `now` (µs)."""
-        base, unsaved, last = self._base, self._unsaved, self._close
-        self._totals["undelivered"] += sum(end - first for each in unsaved.undelivered.values() for first, end in each)
+        base = self._base
+        unsaved = self._unsaved
+        last = self._close
+        for first, end in chain.from_iterable(unsaved.undelivered.values()):
+            self._totals["undelivered"] += end - first
+
         topics = {}
         for kind, topic in base.topics.items():
             next_offset = unsaved.next_offsets[topic.name]
@@ -158,6 +166,7 @@ class Staging:
                 "undelivered": merged([*topic.undelivered, *unsaved.undelivered.get(topic.name, ())]),
             }
             topics[kind] = topic.model_copy(update=changes)
+
         closed_through = base.closed_through if last is None else last.closed_through
         watermarks = [time for time in (base.watermark, unsaved.watermark, closed_through) if time is not None]
         manifest = base.successor(
@@ -176,6 +185,7 @@ class Staging:
             horizons=self._horizons,
             totals={fate: number for fate, number in sorted(self._totals.items()) if number},
         )
+
         for rule, by_topic in unsaved.suppressed.items():
             offsets = {topic: as_ranges(np.sort(of_topic)) for topic, of_topic in by_topic.items()}
             manifest = after_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
