@@ -19,11 +19,11 @@ import numpy as np
 from contracts.comparison import Arm
 from contracts.flags import Metric
 from contracts.margins import Margin
+from readout.comparison import Standard, compare
 from readout.observed import Sample
 from readout.observing.samples import sample_of
 from readout.result import GOOD, Verdict
 from readout.statistics import Budget
-from readout.verdicts import Standard, compare
 from sinks.population.cohort import Both, Values
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
@@ -108,8 +108,8 @@ def _verdicts(
     for count in np.linspace(0, len(totals), looks + 1)[1:].astype(int):
         arms = (~is_candidate, is_candidate)
         pair = Both(*(sample_of(values, arm.astype(float), metric.quantile, slice(count)) for arm in arms))
-        yield compare(pair, metric, sequence).verdict
-    yield compare(pair, metric, final).verdict
+        yield compare(pair, metric, sequence).finding
+    yield compare(pair, metric, final).finding
 
 
 def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bool) -> float:
@@ -129,7 +129,7 @@ def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bo
             ]
             tests = [(pairs[-1], BUDGET.final)] if has_final else []
             tests += [(pair, BUDGET.metric("primary")) for pair in reversed(pairs)]
-            wins += any(compare(pair, metric, Standard(level)).verdict == "better" for pair, level in tests)
+            wins += any(compare(pair, metric, Standard(level)).finding == "better" for pair, level in tests)
         return wins >= _POWER * experiments
 
     multiples = np.arange(1, 3, 0.01).tolist()

@@ -10,6 +10,7 @@ import msgspec
 import typer
 
 from cli.console import JsonOption, say, write
+from cli.progress import slow_progress
 from contracts.errors import SettingsError
 from pipeline.settings import load
 
@@ -52,7 +53,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         from readout.terminal import rendered  # noqa: PLC0415
 
         console = Console(width=None if sys.stdout.isatty() else 120)
-        console.print(rendered(result, console.width))
+        console.print(rendered(result, console.width), crop=False)
 
 
 def _read_lake(flag: str, experiment: str | None) -> "Observed":
@@ -61,7 +62,9 @@ def _read_lake(flag: str, experiment: str | None) -> "Observed":
 
     settings = load()
     local = local_flag_file(settings.flags, settings.lake, flag)
-    observed = observe(settings.lake, flag, datetime.now(UTC), experiment=experiment, newer=local.newer)
+    with slow_progress() as progress:
+        now = datetime.now(UTC)
+        observed = observe(settings.lake, flag, now, experiment=experiment, newer=local.newer, progress=progress)
     return replace(observed, notes=[local.note, *observed.notes]) if local.note else observed
 
 

@@ -11,9 +11,6 @@ if TYPE_CHECKING:
 
     from contracts.flags import Contract
 
-FIXED: Final = 1.959963984540054
-"""Standard errors in half of an ordinary 95 % interval."""
-
 _FEWEST_UNITS: Final = 20
 _FEWEST_VALUES: Final = 100
 _PILOT: Final = 5_000  # values that say roughly where a quantile is
@@ -89,16 +86,23 @@ def boundary(count: int, tuned_to: int, alpha: float) -> float:
     return math.sqrt(2 * (growth + 1) / growth * math.log(math.sqrt(growth + 1) / alpha))
 
 
-def quantile_arm(values: "npt.NDArray[np.float64]", quantile: float) -> Arm:
-    """Return a quantile of the values; its standard error comes from the order statistics around it.
+def quantile_limits(
+    values: "npt.NDArray[np.float64]",
+    weights: "npt.NDArray[np.float64]",
+    quantile: float,
+    effective_size: float,
+    errors: "npt.NDArray[np.float64]",
+) -> "npt.NDArray[np.float64]":
+    """Return the confidence limits of a quantile at so many standard errors; at 0, the quantile itself.
 
-    The farther of both sides counts: where many values are equal, such as ratings, the quantile may jump to one side.
-    With the mean of both, that raises false alarms in up to a quarter of healthy experiments.
+    They are order statistics, so they follow a long tail, and a jump between few distinct values such as ratings.
     """
-    reach = FIXED * math.sqrt(quantile * (1 - quantile) / len(values))
-    low, value, high = np.quantile(values, np.clip([quantile - reach, quantile, quantile + reach], 0, 1))
-    standard_error = float(max(high - value, value - low)) / FIXED
-    return Arm(len(values), float(value), len(values) * standard_error**2)
+    shares = quantile + errors * np.sqrt(quantile * (1 - quantile) / effective_size)
+
+    # The rank of a tail quantile is skewed (Cornish-Fisher); only the side that this widens is corrected.
+    skew = np.maximum(errors**2 - 1, 0) * (1 - 2 * quantile) / 6 / effective_size
+    shares += np.where(skew * errors > 0, skew, 0)
+    return weighted_quantile(values, weights, shares.clip(0, 1))
 
 
 def weighted_quantile(

@@ -1,11 +1,11 @@
 """The table of checks: whether variations lose and mix up units alike. The proofs decide; this table describes."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from readout.observed import INCIDENTS, Observed
 from readout.result import CheckRow, Grade
-from readout.statistics import differ
-from readout.verdicts import refused_unequally
+from readout.statistics import differ, uneven
+from readout.thresholds import REFUSAL_GAP
 
 
 def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[CheckRow]:
@@ -21,6 +21,12 @@ def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[Ch
     is_alike = not refused_unequally([*refused.values()], [*units.values()])
     yield CheckRow("refused", is_alike, refused, _rates(refused, units))
     yield CheckRow("accounted", observed.losses.unaccounted == 0, {}, {})
+
+
+def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
+    """Return whether variations differ in refused records, beyond chance and by enough to matter."""
+    rates = [count / of for count, of in zip(records, units, strict=True) if of]
+    return bool(rates) and max(rates) - min(rates) > REFUSAL_GAP and uneven(records, units)
 
 
 def graded(faults: Collection[str]) -> Grade:

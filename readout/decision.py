@@ -2,32 +2,24 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import timedelta
 from typing import Final, NamedTuple, get_args
 
-from msgspec import structs
-
-from contracts.flag_files import State
+from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
-from readout.format import ahead, change, day, plain, shortlist, unit_name
-from readout.halts import Halt, awaits_values, find_traffic_halt
-from readout.observed import MANY
+from readout.comparison import Standard, compare, looks_worse
+from readout.format import ahead, change, plain, shortlist, unit_name
+from readout.halts import Halt, awaits_values, find_halt
+from readout.objections import Objection
+from readout.observed import ordered
 from readout.proofs.assignment import prove_assignment
 from readout.proofs.control import prove_control
 from readout.proofs.evidence import prove_evidence
 from readout.proofs.execution import prove_execution
-from readout.proofs.proof import Objection, Proof
-from readout.result import GOOD, MetricRow, NextStep, Proposal, ReasonRow, Rule
-
-QUESTIONS: Final[Mapping[State | None, str]] = {
-    None: "Has the experiment begun?",
-    "offline": "What is known so far?",
-    "internal": "Does the route run, and does every metric receive values?",
-    "canary": "Is the canary healthy, and how much harm could still be hiding?",
-    "ab": "Does the candidate improve the primary metric?",
-    "decision": "What is the result?",
-    "cleanup": "Does anything still run a losing route?",
-}
+from readout.proofs.proof import Proof
+from readout.result import GOOD, NextStep, ProofName, Proposal, ReasonRow, Rule
+from readout.states import STAGES, Stage
+from readout.statistics import LIKELY
+from readout.thresholds import CANARY_TIME, MANY, ROUTE_SAMPLE
 
 PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
     "expand": "expand",
@@ -38,9 +30,6 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
     "roll_back": "roll_back",
 }
 """What programs act on. The other steps have no proposal."""
-
-_INTERNAL_UNITS: Final = 20
-_CANARY_TIME: Final = timedelta(days=1)
 
 _HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
 """What shows harm without a comparison."""
@@ -68,20 +57,32 @@ def prove(assessment: Assessment) -> list[Proof]:
     return [replace(proof, objections=[*map(soften, proof.objections)]) for proof in proofs]
 
 
-def advise(assessment: Assessment, proofs: Sequence[Proof], state: State | None) -> Advice:
+def advise(assessment: Assessment, proofs: Sequence[Proof]) -> Advice:
     """Return the next step. Harm comes first in every state, unless the candidate is already out of use for good."""
-    case = _Case(assessment, proofs)
+    if assessment.circumstances_of_parts.is_guessed:
+        return Advice(None, [])
+
+    case = _Case(assessment, proofs, STAGES[assessment.state])
     harm = case.harm()
-    if harm and (not assessment.is_decided or (assessment.trial.calls.is_running.candidate and case.is_current)):
+    is_in_use = assessment.trial.calls.is_running.candidate and not assessment.observed.is_superseded
+    if harm and (is_in_use or not assessment.is_decided):
         return harm
 
-    if state == "cleanup" and case.is_current and case.is_cleaned_up(is_harmful=harm is not None):
+    if assessment.state == "cleanup" and case.is_cleaned_up(is_harmful=harm is not None):
         return case.after_cleanup()
     if harm:
         return Advice("keep_control", harm.reasons)
-    if assessment.observed.phase == "ab":
-        return case.after_test(state)
-    return case.before_test(state)
+    return case.after_test() if assessment.observed.phase == "ab" else case.before_test()
+
+
+def reasons_of(assessment: Assessment, objections: Iterable[Objection]) -> list[ReasonRow]:
+    """Return a row for each objection, and for each metric that it is about."""
+    name = assessment.names.candidate
+    return [
+        ReasonRow(name, objection.rule, metric, str(objection))
+        for objection in objections
+        for metric in [*objection.metrics] or [None]
+    ]
 
 
 def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
@@ -89,10 +90,10 @@ def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
     return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
 
 
-def _is_confined_to_segments(broken: Sequence[Objection], worse: Sequence[MetricRow]) -> bool:
+def _is_confined_to_segments(broken: Sequence[Objection], worse: Sequence[Metric | Ratio]) -> bool:
     """Return whether segments are harmed, and explain every metric that is worse overall or in recent traffic."""
     explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
-    harmed = {row.name for row in worse} | {metric for objection in broken for metric in objection.metrics}
+    harmed = {metric.name for metric in worse} | {metric for objection in broken for metric in objection.metrics}
     return bool(explained) and harmed == explained and all(each.rule in {"segment", "recent"} for each in broken)
 
 
@@ -102,84 +103,61 @@ class _Case:
 
     assessment: Assessment
     proofs: Sequence[Proof]
-
-    @property
-    def is_current(self) -> bool:
-        return not self.assessment.observed.is_superseded
+    stage: Stage
 
     def harm(self) -> Advice | None:
         """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
+        assessment = self.assessment
         broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
-        worse = [row for row in self._deciding if row.verdict == "worse"]
-        reasons = [*self._by_verdicts(worse), *self._by_objections(broken)]
-
-        if reasons and not self.assessment.trial.calls.is_running.candidate:
-            reasons.append(self.because("ended", "It gets no traffic any more."))
+        worse = [metric for metric in assessment.deciding if assessment.verdict(metric) == "worse"]
+        reasons = [*self._by_verdicts(worse), *reasons_of(assessment, broken)]
+        if not reasons:
+            return None
+        if not assessment.trial.calls.is_running.candidate:
+            reasons += self._because("stopped")
 
         is_sound = not any(objection.rule in _HIDES_HARM for objection in broken)
-        if is_sound and any(row.role == "primary" for row in worse):
+        if is_sound and assessment.primary in worse:
             return Advice("roll_back", reasons)
-        if _is_confined_to_segments(broken, worse):
-            return Advice("exclude_segment", reasons)
-        return Advice("pause", reasons) if reasons else None
+        return Advice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
 
-    def before_test(self, state: State | None) -> Advice:
-        if state == "offline" and not self.assessment.is_decided:
-            return Advice(None, [])
-        if self.assessment.is_decided:
-            return self._after_halt(Halt("The rollout ended before the test began."))
-
-        halt = find_traffic_halt(self.assessment)
-        if halt and not self.assessment.trial.calls.is_running.candidate:
-            return self._after_halt(halt)
-        return self.after_internal() if state == "internal" else self.after_canary()
-
-    def after_internal(self) -> Advice:
-        waits = [*self._unshown("execution", "evidence", "control"), *self._too_few(_INTERNAL_UNITS)]
-        if waits:
-            return Advice("continue", waits)
-        return Advice("start_canary", [self.because("canary", "Its route runs, and every metric receives values.")])
-
-    def after_canary(self) -> Advice:
+    def before_test(self) -> Advice:
+        """Return the step of internal traffic or a canary. Neither needs control to run."""
         assessment = self.assessment
-        waits = [*self._unshown("execution", "evidence", "control"), *self._too_few(MANY)]
-        if not assessment.is_concurrent:
-            waits += self._unshown("assignment")
+        if self.stage.good is None:
+            return Advice(None, [])
+        halt = find_halt(assessment)
+        if halt and (assessment.is_decided or not assessment.trial.calls.is_running.candidate):
+            return self._after_halt(halt)
 
-        first, last = assessment.observed.first, assessment.observed.last
-        if first and last and last - first < _CANARY_TIME * 0.9:
-            waits.append(self.because("canary", "The canary has not seen a whole day of traffic yet."))
-        if suspects := [assessment.rows[each.name] for each in assessment.deciding if assessment.is_suspect(each)]:
-            names = shortlist([f"{plain(row.name)} ({change(row)})" for row in suspects])
-            waits.append(self.because("canary", f"It looks worse on {names}, though that may still be chance."))
-
+        is_internal = assessment.state == "internal"
+        waits = self._unshown(self.stage.proofs)
+        waits += self._too_few(ROUTE_SAMPLE) if is_internal else self._canary_waits()
         if waits:
-            return Advice("continue", waits)
-        return Advice("start_test", [self.because("canary", "The canary shows no harm.")])
+            return Advice(self.stage.waiting, waits)
+        return Advice(self.stage.good, [*self._because("route_runs" if is_internal else "harmless_canary")])
 
-    def after_test(self, state: State | None) -> Advice:
-        is_running = self.assessment.trial.calls.is_running
+    def after_test(self) -> Advice:
+        assessment = self.assessment
         waits = self._waits()
         reasons = waits or self._gains()
-        if state == "cleanup" and self.is_current:
-            loser = self.assessment.names.candidate if waits else self.assessment.names.control
-            text = f"The route of {loser} has still run in the last day, if only as a fallback."
-            reasons = [self.because("still_runs", text), *reasons]
+        if assessment.state == "cleanup":
+            loser = assessment.names.candidate if waits else assessment.names.control
+            reasons = [*self._because("still_runs", variation=loser), *reasons]
 
-        if state == "offline" and not self.assessment.is_decided:
+        if self.stage.good is None or any(reason.rule == "import" for reason in waits):
             return Advice(None, reasons)
         if not waits:
-            return Advice("make_default" if self.assessment.is_decided or not is_running.control else "expand", reasons)
+            is_rolled_out = not assessment.trial.calls.is_running.control
+            return Advice("make_default" if is_rolled_out else self.stage.good, reasons)
+        if assessment.has_final and not self._has_gain:
+            return self._after_halt(Halt(assessment.objection("final_analysis")), reasons)
 
-        if self.assessment.has_final and not self._has_gain:
-            return self._after_halt(Halt("The final analysis is done."), reasons)
-
-        halt = Halt("The test has ended.") if self.assessment.is_decided else find_traffic_halt(self.assessment)
+        halt = find_halt(assessment)
         if halt is None:
-            return Advice("continue", reasons)
-        if awaits_values(self.assessment):
-            text = f"{halt.text} The values of the last units are still to come."
-            return Advice("continue", [self.because("ended", text), *reasons])
+            return Advice(self.stage.waiting, reasons)
+        if awaits_values(assessment):
+            return Advice(self.stage.waiting, [*self._because("last_values", halt=halt.reason), *reasons])
         return self._after_halt(halt, reasons)
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
@@ -188,86 +166,93 @@ class _Case:
         return bool(quiet_days.control or (quiet_days.candidate and (is_harmful or self._waits())))
 
     def after_cleanup(self) -> Advice:
-        names, quiet_days = self.assessment.names, self.assessment.trial.calls.quiet_days
-        unused = names.candidate if quiet_days.candidate > quiet_days.control else names.control
-        text = f"Nothing has run {unused} for over a day, so its route can be removed."
-        results = [row for row in self._deciding if row.verdict in {"better", "worse"}]
-        return Advice("remove_route", [self.because("ended", text), *self._by_verdicts(results)])
-
-    def because(self, rule: Rule, text: str) -> ReasonRow:
-        return ReasonRow(self.assessment.names.candidate, rule, None, text)
+        assessment = self.assessment
+        quiet_days = assessment.trial.calls.quiet_days
+        unused = assessment.names.candidate if quiet_days.candidate > quiet_days.control else assessment.names.control
+        results = [metric for metric in assessment.deciding if assessment.verdict(metric) in {"better", "worse"}]
+        return Advice("remove_route", [*self._because("unused_route", variation=unused), *self._by_verdicts(results)])
 
     @property
-    def _deciding(self) -> list[MetricRow]:
-        return [row for row in self.assessment.rows.values() if row.role != "other"]
+    def _better(self) -> list[Metric | Ratio]:
+        return [metric for metric in ordered(self.assessment.contract) if self.assessment.verdict(metric) == "better"]
 
     @property
     def _has_gain(self) -> bool:
         """Whether the primary metric is better, or as good while another one is better."""
         primary = self.assessment.primary
-        is_any_better = any(row.verdict == "better" for row in self.assessment.rows.values())
-        return primary is not None and primary.verdict in GOOD and is_any_better
+        return primary is not None and self.assessment.verdict(primary) in GOOD and bool(self._better)
+
+    def _gains(self) -> list[ReasonRow]:
+        return self._by_verdicts(dict.fromkeys(filter(None, [self.assessment.primary, *self._better])))
 
     def _waits(self) -> list[ReasonRow]:
         """Return what keeps the candidate from winning."""
-        return [*self._unshown("assignment", "execution", "evidence", "control"), *self._metric_waits()]
-
-    def _gains(self) -> list[ReasonRow]:
-        rows = self.assessment.rows.values()
-        as_good = [row for row in rows if row.role == "primary" and row.verdict == "as_good"]
-        return self._by_verdicts([*as_good, *(row for row in rows if row.verdict == "better")])
-
-    def _metric_waits(self) -> Iterator[ReasonRow]:
-        """Yield what keeps the metrics from naming a winner."""
         assessment, primary = self.assessment, self.assessment.primary
+        waits = self._unshown(self.stage.proofs)
         if primary is None:
-            yield self.because("no_primary_metric", "The flag file has no primaryMetric, so nothing decides.")
-            return
+            return [*waits, *self._because("no_primary_metric")]
 
-        if not self._has_gain:
-            yield from self._by_verdicts([primary])
-        yield from self._by_verdicts(row for row in self._deciding if row is not primary and row.verdict not in GOOD)
+        undecided = [
+            each for each in assessment.deciding if each is not primary and assessment.verdict(each) not in GOOD
+        ]
+        waits += self._by_verdicts(undecided if self._has_gain else [primary, *undecided])
+        return [*waits, *self._minimum_waits(primary)]
 
+    def _minimum_waits(self, primary: Metric | Ratio) -> Iterator[ReasonRow]:
+        """Yield the units and days that the flag file asks for, and that the test lacks."""
+        assessment = self.assessment
         if lack := assessment.needed:
-            units = f"{lack.units:,} of the {lack.minimum:,} {unit_name(assessment.contract.assignment_unit)}"
-            opening = "It is too early to tell: " if assessment.gains_units else ""
-            text = f"{opening}{lack.variation} has {units} that the flag file asks for"
+            unit = unit_name(assessment.contract.assignment_unit)
+            figures = {"variation": lack.variation, "units": lack.units, "minimum": lack.minimum, "unit": unit}
             if lack.ready_at:
-                text += f", and will have them around {ahead(lack.ready_at, assessment.observed.as_of)}"
-            yield self.because("minimum_units", f"{text}.")
-        if assessment.runs_until:
-            days = assessment.trial.metrics[primary.name].days
-            text = f"The primary metric is known for {days:.1f} days of entry"
-            if assessment.gains_units:
-                yield self.because(
-                    "minimum_days", f"{text}; minimumDays is reached around {day(assessment.runs_until)}."
-                )
+                date = ahead(lack.ready_at, assessment.observed.as_of)
+                yield from self._because("too_early_until", date=date, **figures)
             else:
-                yield self.because("minimum_days", f"{text}, fewer than minimumDays.")
+                yield from self._because("too_early" if assessment.gains_units else "too_small", **figures)
+
+        if assessment.runs_until:
+            cause = "too_young" if assessment.gains_units else "too_short"
+            yield from self._because(
+                cause, days=assessment.trial.metrics[primary.name].days, date=assessment.runs_until
+            )
+
+    def _canary_waits(self) -> Iterator[ReasonRow]:
+        assessment = self.assessment
+        yield from self._too_few(MANY)
+        if not assessment.is_concurrent:
+            yield from self._unshown(["assignment"])
+
+        first, last = assessment.observed.first, assessment.observed.last
+        if first and last and last - first < CANARY_TIME:
+            yield from self._because("short_canary")
+
+        suspects = [
+            f"{plain(metric.name)} ({change(assessment.row(metric))})"
+            for metric in assessment.deciding
+            if looks_worse(compare(assessment.trial.metrics[metric.name].overall, metric, Standard(LIKELY)), metric)
+        ]
+        if suspects:
+            yield from self._because("suspect", changes=shortlist(suspects))
 
     def _after_halt(self, halt: Halt, reasons: Sequence[ReasonRow] = ()) -> Advice:
         """Return what to do with a candidate that has neither won nor shown harm, and gains no units."""
-        if not halt.may_resume:
-            return Advice("keep_control", [self.because("ended", halt.text), *reasons])
-        choice = "To resume, split the traffic again: the evidence is kept. To end, move to the state decision."
-        return Advice("resume", [self.because("interrupted", f"{halt.text} {choice}"), *reasons])
+        if halt.may_resume:
+            return Advice(self.stage.halted, [*self._because("interrupted", halt=halt.reason), *reasons])
+        return Advice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
 
     def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
-        assessment = self.assessment
-        units = assessment.observed.units[assessment.names.candidate]
+        units = self.assessment.observed.units[self.assessment.names.candidate]
         if units < minimum:
-            name = unit_name(assessment.contract.assignment_unit)
-            yield self.because("canary", f"{assessment.names.candidate} has {units} of the {minimum} {name} it needs.")
+            unit = unit_name(self.assessment.contract.assignment_unit)
+            yield from self._because("few_units", units=units, minimum=minimum, unit=unit)
 
-    def _unshown(self, *names: str) -> list[ReasonRow]:
-        return self._by_objections(each for proof in self.proofs if proof.name in names for each in proof.objections)
+    def _unshown(self, names: Sequence[ProofName]) -> list[ReasonRow]:
+        proofs = (proof for proof in self.proofs if proof.name in names)
+        return reasons_of(self.assessment, (objection for proof in proofs for objection in proof.objections))
 
-    def _by_objections(self, objections: Iterable[Objection]) -> list[ReasonRow]:
-        reasons = []
-        for objection in objections:
-            reason = self.because(objection.rule, objection.text)
-            reasons += [structs.replace(reason, metric=metric) for metric in objection.metrics] or [reason]
-        return reasons
+    def _because(self, cause: str, **figures: object) -> list[ReasonRow]:
+        return reasons_of(self.assessment, [Objection(cause, self.assessment.names._asdict() | figures)])
 
-    def _by_verdicts(self, rows: Iterable[MetricRow]) -> list[ReasonRow]:
-        return [ReasonRow(row.variation, row.verdict, row.name) for row in rows]
+    def _by_verdicts(self, metrics: Iterable[Metric | Ratio]) -> list[ReasonRow]:
+        name = self.assessment.names.candidate
+        return [ReasonRow(name, self.assessment.verdict(metric), metric.name) for metric in metrics]

@@ -2,21 +2,15 @@
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final
 
 from contracts.flags import Metric, Ratio
-from contracts.margins import Margin
+from readout.comparison import Comparison
 from readout.format import to_second
 from readout.observed import MetricSeen, Observed
 from readout.plan import Design, units_to_show
 from readout.statistics import Budget, Level
-from readout.verdicts import contrast_needed
+from readout.thresholds import FORECAST_DAYS, HOLIDAY, LEAST_CONTRAST
 from sinks.population.cohort import Both
-
-_LONGEST_DAYS: Final = 365
-"""From now. A later date says no more than that something takes too long."""
-
-_WEEKEND_DAYS: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,46 +22,76 @@ class Forecast:
     budget: Budget
     gains_units: bool
 
-    def ready_at(self, metric: Metric | Ratio, seen: MetricSeen, margin: Margin) -> datetime | None:
-        """Return when it will be known that a metric is within its margin, if there is no difference."""
-        if seen.contrast < contrast_needed(metric):
-            return None
-        last_entry = self._last_entry(metric, seen, margin, self.budget.deciding(metric.role))
+    def ready_at(self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison) -> datetime | None:
+        """Return when it will be known that a metric is within its margin."""
+        last_entry = self._last_entry(metric, seen, comparison, self.budget.deciding(metric.role))
 
         end = self.observed.planned_end
         if end and metric.role != "other" and (last_entry is None or last_entry > end):
-            for_final = self._last_entry(metric, seen, margin, self.budget.deciding(metric.role, is_final=True))
+            for_final = self._last_entry(metric, seen, comparison, self.budget.deciding(metric.role, is_final=True))
             if for_final and for_final <= end:
                 last_entry = end
         return last_entry + timedelta(microseconds=metric.window_us) if last_entry else None
 
+    def units_needed(self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison) -> int | None:
+        """Return how many units of both variations that takes in all."""
+        values = self._values_needed(metric, seen, comparison, self.budget.deciding(metric.role))
+        arms = [sample.arm for sample in seen.overall if sample.arm]
+        return round(values / sum(arm.count for arm in arms) * sum(self._units)) if values else None
+
     def when(self, variation: str, missing: float) -> datetime | None:
         """Return when a variation will have so many units more."""
         trial = self.observed.trials[self.names.candidate]
-        if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) > _WEEKEND_DAYS:
+        if not self.gains_units or not trial.periods or max(trial.calls.quiet_days) >= HOLIDAY.days:
             return None
 
         latest = trial.periods[-1]  # its split holds from now on
         own = latest.units if variation == self.names.candidate else latest.control_units
         share = own / max(latest.units + latest.control_units, 1)
         per_day = share * sum(self.observed.per_day.get(name, 0) for name in self.names)
-        if not per_day or missing / per_day > _LONGEST_DAYS:
+        if not per_day or missing / per_day > FORECAST_DAYS:
             return None
         return to_second(self.observed.as_of + timedelta(days=missing / per_day))
 
-    def _last_entry(self, metric: Metric | Ratio, seen: MetricSeen, margin: Margin, level: Level) -> datetime | None:
-        """Return when the last of the units will enter that a metric needs at a level."""
-        units = self.observed.trials[self.names.candidate].units
-        control, candidate = seen.overall.control.arm, seen.overall.candidate.arm
-        if control is None or candidate is None or not all(units):
-            return None
+    @property
+    def _units(self) -> Both[int]:
+        return self.observed.trials[self.names.candidate].units
 
-        design = Design(metric.kind, level, units.candidate / sum(units))
-        needed = units_to_show(control, margin.in_unit_of(control.value) * seen.contrast, design)
+    def _last_entry(
+        self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison, level: Level
+    ) -> datetime | None:
+        """Return when the last of the units will enter that a metric needs at a level."""
+        needed = self._values_needed(metric, seen, comparison, level)
         known = seen.overall.control.known
         values_per_unit = known * (1 if seen.arrivals is None else seen.arrivals)
         if needed is None or not values_per_unit:
             return None
 
-        on_the_way = control.count + candidate.count + seen.coverage.pending_units * known
-        return self.when(self.names.candidate, max(needed - on_the_way, 0) / values_per_unit * design.share)
+        on_the_way = (
+            sum(sample.arm.count for sample in seen.overall if sample.arm) + seen.coverage.pending_units * known
+        )
+        share = self._units.candidate / sum(self._units)
+        return self.when(self.names.candidate, max(needed - on_the_way, 0) / values_per_unit * share)
+
+    def _values_needed(
+        self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison, level: Level
+    ) -> int | None:
+        """Return how many values show that a metric is within its margin, given the variance of each variation.
+
+        That assumes no difference. Once there are so many and the metric is still open, it assumes the observed one.
+        """
+        control, candidate = seen.overall.control.arm, seen.overall.candidate.arm
+        if control is None or candidate is None or not all(self._units):
+            return None
+        if seen.contrast < LEAST_CONTRAST or seen.coverage.problem:
+            return None
+
+        design = Design(metric.kind, level, self._units.candidate / sum(self._units), candidate.variance)
+        allowed = comparison.margin.in_unit_of(control.value) * seen.contrast
+        needed = units_to_show(control, allowed, design)
+        if needed is None or needed > control.count + candidate.count or comparison.effect is None:
+            return needed
+
+        flattery = sum(shortfall.flattery(metric.goal) for shortfall in comparison.shortfalls)
+        harm = flattery - comparison.effect.absolute.towards(metric.goal).estimate
+        return units_to_show(control, allowed - max(harm, 0), design)

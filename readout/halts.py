@@ -1,51 +1,51 @@
 """Finds out whether a comparison still gains units, and if not, whether it has ended or is only interrupted."""
 
 from datetime import timedelta
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from readout.assessment import NIGHTLY, Assessment
-
-_QUIET_DAYS: Final = 7
-"""Without any call of a variation for so long, a comparison has ended."""
-
-_TIME_TO_REPAIR: Final = timedelta(days=7)
-"""How long a test that has ended waits for a source that has stopped."""
+from readout.assessment import Assessment
+from readout.objections import Objection
+from readout.thresholds import ABANDONED_DAYS, REPAIR_TIME, SOURCE_DELAY
 
 
 class Halt(NamedTuple):
     """Why no new unit counts."""
 
-    text: str
+    reason: Objection
     may_resume: bool = False
     """A rollback may have a cause that is no fault of the candidate, so only the owner knows whether it is final."""
 
 
-def find_traffic_halt(assessment: Assessment) -> Halt | None:
-    """Return which variation gets no traffic; None while both do."""
+def find_halt(assessment: Assessment) -> Halt | None:
+    """Return why a comparison gains no units; None while it does."""
     calls = assessment.trial.calls
-    if (days := min(calls.quiet_days)) >= _QUIET_DAYS:
-        return Halt(f"The flag has had no traffic for {days} days.")
+    if assessment.is_decided:
+        return Halt(assessment.objection("test_ended" if assessment.observed.phase == "ab" else "never_tested"))
+    if assessment.observed.imported is not None:
+        return Halt(assessment.objection("imported"))
+    if (days := min(calls.quiet_days)) >= ABANDONED_DAYS:
+        return Halt(assessment.objection("idle_flag", days=days))
 
     # A candidate that stops while others are still tested was dropped.
     was_dropped = any(all(trial.calls.is_running) for trial in assessment.observed.trials.values())
     for name, is_running, days in zip(assessment.names, calls.is_running, calls.quiet_days, strict=True):
         if is_running:
             continue
-        if days >= _QUIET_DAYS:
-            return Halt(f"{name} has had no traffic for {days} days.")
-        return Halt(f"{name} gets no traffic any more, so no new unit counts.", may_resume=not was_dropped)
+        if days >= ABANDONED_DAYS:
+            return Halt(assessment.objection("abandoned", variation=name, days=days))
+        return Halt(assessment.objection("no_traffic", variation=name), may_resume=not was_dropped)
     return None
 
 
 def awaits_values(assessment: Assessment) -> bool:
     """Return whether units that have entered will still get values of deciding metrics."""
     last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
-    if last is None:
+    if last is None or assessment.observed.imported is not None:
         return False
 
     for metric in assessment.deciding:
         coverage = assessment.trial.metrics[metric.name].coverage
         overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window_us)
-        if (coverage.pending_units and overdue < NIGHTLY) or (coverage.has_tail and overdue < _TIME_TO_REPAIR):
+        if (coverage.pending_units and overdue < SOURCE_DELAY) or (coverage.has_tail and overdue < REPAIR_TIME):
             return True
     return False

@@ -11,17 +11,20 @@ import numpy as np
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.format import listed, to_second
-from readout.observed import INCIDENTS, MANY, Losses, Observed, SignalSeen
+from readout.observed import INCIDENTS, Losses, Observed, SignalSeen
 from readout.observing import records, timeline
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
 from readout.observing.segments import choose_attributes, choose_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
 from readout.saved import Checkpoints
+from readout.thresholds import MANY
 from signals.signal import Signal
 from signals.store import Review, SignalStore
 from sinks.committing.contract_store import Release, releases_of
+from sinks.imports import ImportFindings, import_findings
 from sinks.population.entries import Group
+from sinks.population.entry_query import Progress, no_progress
 from sinks.population.history import History
 from sinks.population.population import PHASE, Population
 from sinks.population.traffic import ALWAYS
@@ -40,10 +43,17 @@ class Context:
     """Oldest first."""
     reviews: Mapping[str, Review] = field(default_factory=dict)
     releases: Sequence[Release] = ()
+    imported: ImportFindings | None = None
 
 
-def observe(
-    lake: str | Path, flag_key: str, now: datetime, *, experiment: str | None = None, newer: Contract | None = None
+def observe(  # noqa: PLR0913 - options
+    lake: str | Path,
+    flag_key: str,
+    now: datetime,
+    *,
+    experiment: str | None = None,
+    newer: Contract | None = None,
+    progress: Progress = no_progress,
 ) -> Observed:
     """Return what the lake knows of a flag's current experiment, or of an earlier one.
 
@@ -55,8 +65,9 @@ def observe(
         if newer:
             tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
             add_tables(connection, location_of(lake), tables)
+        progress("Reading traffic", None)
         history = History.read(connection, flag_key, experiment, newer)
-        return _observe(connection, history, _read_context(lake, flag_key), now)
+        return _observe(connection, history, _read_context(lake, flag_key), now, progress)
 
     window = longest_window_of(newer) if newer else 0
     with reading(lake, read, flag=flag_key, flag_views=False, longest_window=window) as observed:
@@ -82,10 +93,18 @@ def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:
 def _read_context(lake: str | Path, flag_key: str) -> Context:
     storage = open_storage(str(lake))
     store = SignalStore(storage)
-    return Context(store.all(flag_key), store.reviews(flag_key), releases_of(storage, flag_key))
+    return Context(
+        store.all(flag_key), store.reviews(flag_key), releases_of(storage, flag_key), import_findings(storage, flag_key)
+    )
 
 
-def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: Context, now: datetime) -> Observed:
+def _observe(
+    connection: duckdb.DuckDBPyConnection,
+    history: History,
+    context: Context,
+    now: datetime,
+    progress: Progress = no_progress,
+) -> Observed:
     contract, now_us = history.contract, to_microseconds(now)
     observed = Observed(
         flag_key=contract.flag_key,
@@ -97,14 +116,18 @@ def _observe(connection: duckdb.DuckDBPyConnection, history: History, context: C
         signals=[*_signals(history, context, now_us)],
         is_superseded=history.span.until != ALWAYS.until,
         experiments=[*timeline.list_experiments(history)],
+        imported=context.imported,
     )
     if contract.control is None or not contract.all_metrics:
         return replace(observed, units=_count_units(connection, history))
 
-    attributes = choose_attributes(connection, contract)
+    attributes, ids = choose_attributes(connection, contract)
     segments = choose_names(connection, history, attributes)
-    population = Population(connection, history, observed.phase, contract.control, attributes, segments=segments)
+    population = Population(
+        connection, history, observed.phase, contract.control, attributes, ids, segments, progress=progress
+    )
     groups = population.groups()
+    progress("Comparing variations", None)
     entered = entry_span([*groups.values()])
     losses, gaps = records.read_losses(population, entered)
     observed = replace(

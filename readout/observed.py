@@ -3,16 +3,14 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Final, get_args
+from typing import Final, Literal, get_args
 
 from contracts.comparison import Arm
 from contracts.flags import Contract, Metric, Ratio, Role, Route
 from readout.result import ExperimentRow, PeriodRow, Timeline
+from sinks.imports import ImportFindings
 from sinks.population.cohort import Both
 from sinks.population.history import Phase
-
-MANY: Final = 100
-"""Units that could have a value: if none of so many has one, that is no chance."""
 
 RECENT_SEGMENTS: Final = "last 3 days"
 """The recent traffic whose segments are compared too."""
@@ -43,6 +41,14 @@ class Sample:
     ladder: Sequence[float] = ()
     """For a quantile: its confidence limits at the standard errors of `statistics.RUNGS`."""
     may_be_negative: bool = False
+    undiluted: Sequence[float] = ()
+    """For a quantile of calls that ran several routes: the ladder of the worst case for the variation's own route."""
+    cleared: int = 0
+    """Units for which rows came, and gave 0: a check that found no harm."""
+    failed: float = 0.0
+    """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
+    lacking: float = 0.0
+    """The share of a unit's events that lack the metric's field, on average."""
 
 
 NOTHING: Final = Sample(None, 0, 0, 0.0)
@@ -68,6 +74,31 @@ class Segment:
 
 
 @dataclass(frozen=True, slots=True)
+class Dominant:
+    """A unit, or a value of an ID attribute such as a customer, that weighs enough to decide a metric."""
+
+    attribute: str | None
+    """None for an assigned unit."""
+    value: str
+    share: float
+    whole: Literal["units", "calls", "total"]
+    """Of what it has that share, in the variation in which it has most."""
+    others: Pair
+    """The metric without it."""
+
+    def __str__(self) -> str:
+        return f"the {self.attribute or 'unit'} {self.value!r}"
+
+
+@dataclass(frozen=True, slots=True)
+class Stop:
+    """Since when a source has had nothing for one variation, while it delivers for the other."""
+
+    is_of_candidate: bool
+    since: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class Coverage:
     """For which units a metric's source delivered rows that join."""
 
@@ -84,6 +115,7 @@ class Coverage:
     """The ID in one of many rows that came during the last gap, and belong to none of its units."""
     pending_units: int = 0
     """Units whose window has not ended."""
+    stop: Stop | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +141,7 @@ class MetricSeen:
     """All traffic of the last days, by the name of the scope."""
     recent_segments: Sequence[Segment] = ()
     """Of the scope `RECENT_SEGMENTS`."""
+    dominants: Sequence[Dominant] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +160,7 @@ class Calls:
     """What became of the calls of a candidate and of control."""
 
     unanswered: MetricSeen = MetricSeen(Both(NOTHING, NOTHING))
-    """The share of calls that failed or were cancelled."""
+    """The share of a unit's calls that failed or were cancelled. Each unit counts once, however many calls it has."""
     rates: Mapping[str, Sample] = field(default_factory=dict)
     """The share of the candidate's units with an incident, by its name."""
     own_route: float = 1.0
@@ -142,6 +175,8 @@ class Calls:
     """Whether each still gets traffic."""
     quiet_days: Both[int] = Both(0, 0)  # noqa: RUF009 - immutable
     """For how many whole days nothing has run the route of each, as far as workers have read."""
+    unreported: float = 0.0
+    """The share of the candidate's calls that do not say what ran."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,6 +220,8 @@ class Losses:
     """The share of the phase that recorded gaps cover."""
     unaccounted: int = 0
     """Records of all flags without a fate."""
+    unassigned: int = 0
+    """Refused records that name no variation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -227,6 +264,8 @@ class Observed:
     """What a reader should know about the units that count, in sentences."""
     deleted: Sequence[str] = ()
     """What the readout lacks because rows were deleted when they were too old, in sentences."""
+    imported: ImportFindings | None = None
+    """What the import left open, if the test was read from files. It gains no units then."""
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 

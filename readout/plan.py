@@ -24,6 +24,8 @@ class Design:
     level: Level
     share: float = 0.5
     """Of the units of control and a variation, what the variation has."""
+    variance: float | None = None
+    """Of one unit of the variation; None if it is like control."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,12 +122,13 @@ def units_to_show(control: Arm, change: float, design: Design) -> int | None:
 
 
 def smallest_change(control: Arm, units: int, design: Design) -> float:
-    """Return half of the interval after so many units with a value, if the variation is like control.
+    """Return half of the interval after so many units with a value, if the variation has control's value.
 
     About half of the tests that truly have this change show it by then.
     """
     counts = round(units * (1 - design.share)), round(units * design.share)
-    one, other = (Arm(max(count, 2), control.value, control.variance) for count in counts)
+    one = Arm(max(counts[0], 2), control.value, control.variance)
+    other = Arm(max(counts[1], 2), control.value, control.variance if design.variance is None else design.variance)
     errors = design.level.errors(one.count + other.count)
     return math.sqrt(sum(uncertainty(one, other, errors, rare=float(design.kind == "proportion"))))
 

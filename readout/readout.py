@@ -1,6 +1,6 @@
 """The readout of a flag: from what was observed to the next step. Pure.
 
-For each candidate, `assessment` gives each metric a verdict, `proofs` checks the evidence, and `decision` answers the
+For each candidate, `verdicts` judges each metric, `proofs` checks the evidence, and `decision` answers the
 question of the current state.
 """
 
@@ -15,13 +15,16 @@ from contracts.errors import EvidenceError
 from contracts.flag_files import State
 from contracts.flags import DIMENSIONS, Contract, load_contract
 from contracts.times import to_datetime, to_microseconds
-from readout.assessment import Assessment
+from readout.assessment import Assessment, state_of
 from readout.checks import check_rows, graded
-from readout.decision import PROPOSALS, QUESTIONS, advise, most_urgent, prove
+from readout.decision import PROPOSALS, advise, most_urgent, prove
 from readout.format import to_second
 from readout.observed import Observed, ordered
-from readout.proofs.evidence import describe_gaps
+from readout.proofs.evidence import describe_dominants, describe_gaps
+from readout.proofs.hidden_harm import harm_row
 from readout.result import Decision, FullReadout, ProofRow, Readout, Routes, SignalRow, Step
+from readout.states import STAGES
+from readout.winners import choose_winner
 from sinks.population.cohort import Both
 
 _LARGEST: Final = 1e60
@@ -66,12 +69,13 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
         proposal="pause" if is_held else None,
         proposals={},
         state=state,
-        question=QUESTIONS["decision" if observed.is_superseded else state],
+        question=STAGES[state_of(contract, observed)].question,
         next_step="pause" if is_held else None,
         next_steps={},
         notes=observed.notes,
         timeline=observed.timeline,
         experiments=observed.experiments,
+        imported=observed.imported,
     )
 
 
@@ -79,7 +83,8 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
     contract, observed = assessments[0].contract, assessments[0].observed
     metrics = ordered(contract)
     proofs = {each.names.candidate: prove(each) for each in assessments}
-    advice = {each.names.candidate: advise(each, proofs[each.names.candidate], outline.state) for each in assessments}
+    advice = {each.names.candidate: advise(each, proofs[each.names.candidate]) for each in assessments}
+    advice = choose_winner(assessments, advice)
     objections = [objection for own in proofs.values() for proof in own for objection in proof.objections]
 
     # A candidate that was dropped keeps its result, but the headline is about those that still run.
@@ -88,8 +93,9 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
 
     is_split = not any(objection.rule == "split" and objection.breaks for objection in objections)
     checks = [*check_rows(observed, is_split_as_declared=is_split)]
+    notes = [note for each in assessments for note in (*describe_gaps(each), *describe_dominants(each))]
     steps = {
-        "notes": [*outline.notes, *dict.fromkeys(note for each in assessments for note in describe_gaps(each))],
+        "notes": [*outline.notes, *dict.fromkeys(notes)],
         "next_step": next_step,
         "next_steps": {name: each.step for name, each in advice.items()},
         "proposal": PROPOSALS.get(next_step),
@@ -104,17 +110,13 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
         grade=graded([check.name for check in checks if not check.ok]),
         needed=min(filter(None, (each.needed for each in running)), key=lambda lack: lack.units, default=None),
         runs_until=max(filter(None, (each.runs_until for each in running)), default=None),
-        metrics=[each.rows[metric.name] for metric in metrics for each in assessments],
+        metrics=[each.row(metric) for metric in metrics for each in assessments],
         trend=[
             trend for same_metric in zip(*(each.trends() for each in assessments), strict=True) for trend in same_metric
         ],
-        segments=[row for each in assessments for row in each.segments if row.name == metrics[0].name],
+        segments=[row for each in assessments for row in each.segment_rows(metrics[0])],
         checks=checks,
-        clean=[
-            each.row(metrics[0], replace(seen, overall=each.trial.clean, declared=None, final=None))
-            for each in assessments
-            for seen in [each.trial.metrics[metrics[0].name]]
-        ],
+        clean=[each.clean_row(metrics[0]) for each in assessments],
         routes=_routes(contract, [*observed.units]),
         contract_version=contract.version,
         tuned_to=tuned_to(contract),
@@ -122,7 +124,7 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
         deleted=observed.deleted,
         compared_state=observed.phase,
         proofs=[ProofRow(proof.name, name, proof.status, proof.text) for name, own in proofs.items() for proof in own],
-        harms=[objection.harm for objection in objections if objection.harm],
+        harms=[*filter(None, map(harm_row, objections))],
         periods=[period for each in assessments for period in each.trial.periods],
     )
 

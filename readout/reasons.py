@@ -37,6 +37,8 @@ def of_variation(readout: FullReadout, name: str) -> list[str]:
         return texts
     if step == "pause" and "worse" not in rules:
         return texts
+    if "lead" in rules:
+        return [*_of_metrics(rows), *texts]
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
         return [
@@ -84,7 +86,7 @@ def _of_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: b
         yield f"As good on {name}, but not shown to be better."
     elif primary.verdict == "too_few" and primary.effect is not None:
         yield f"There are too few units for a verdict on {name} ({change(primary)} so far)."
-    elif primary.effect is not None and not primary.problem and primary.verdict != "unfit":
+    elif primary.effect is not None and primary.verdict != "unfit" and primary.cause != "dominant":
         so_far = change(primary) if has_ended else f"{change(primary)} so far"
         yield f"No difference is shown on {name} ({so_far})."
         if better and primary.margin_is_default:

@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
+from sinks.imports import ImportFindings
 
 Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
 """`as_good` is within the margin; `unfit` if variations differ in which units have a value, so that nobody can win."""
@@ -50,6 +51,8 @@ Rule = Literal[
     "refused",
     "gap",
     "coverage",
+    "dominant",
+    "import",
     # Control
     "rollback_rule",
     "threshold",
@@ -63,6 +66,8 @@ Rule = Literal[
     "interrupted",
     "ended",
     "still_runs",
+    "lead",
+    "runner_up",
     Verdict,
 ]
 """What a step follows from."""
@@ -225,6 +230,10 @@ class MetricRow(EffectRow, frozen=True, kw_only=True):
     """Whether values count before their windows have ended, as they do before the test."""
     is_final: bool
     """Whether these are the figures of the final analysis at the planned end of the test."""
+    cause: str = "interval"
+    """Why it has its verdict: `interval`, or what overrules that, such as `shortfall`, `too_few` or `dominant`."""
+    units_needed: int | None = None
+    """For an open metric of an imported test: the units of both variations that it would have needed."""
 
     @property
     def allowed(self) -> Margin:
@@ -321,6 +330,8 @@ class Readout(Struct, frozen=True, kw_only=True):
     notes: Sequence[str]
     timeline: Timeline
     experiments: Sequence[ExperimentRow]
+    imported: ImportFindings | None = None
+    """For a test that was read from files: what the import left open."""
 
 
 class FullReadout(Readout, frozen=True, kw_only=True):

@@ -35,6 +35,10 @@ class Level:
         return boundary(units, self.tuned_to, self.alpha)
 
 
+LIKELY: Final = Level(0.1)
+"""Of harm for which a canary waits. That costs a day at most, so it need not be sure."""
+
+
 @dataclass(frozen=True, slots=True)
 class Budget:
     """The error rates of a readout. Those of a `Level` with `tuned_to` hold over any number of looks."""

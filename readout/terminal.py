@@ -42,6 +42,9 @@ def rendered(readout: Readout, width: int) -> RenderableType:
     parts.append(Text(words.headline(readout), "bold underline"))
     if why:
         parts.append(Text(_visible(why)))
+    if commands := words.commands(readout):
+        lines = "".join(f"\n{_visible(command)}" for command in commands)
+        parts.append(Text(lines, no_wrap=True, overflow="ignore"))  # so that they can be copied
     if advice:
         table = Table.grid(padding=(0, 2))
         for name, step, reason in advice:
@@ -77,7 +80,7 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     if notes := words.margins(readout):
         yield Text(" ".join(notes), "dim")
     scale = MarginScale(readout, readout.metrics)
-    for length, names in _WIDTHS[several]:
+    for length, names in _WIDTHS[several][-1:] if words.is_guessed(readout) else _WIDTHS[several]:
         table = (_several if several else _single)(readout, scale, length)
         table.columns[0].max_width = names
         if length < _WIDTHS[several][0][0]:
@@ -174,7 +177,7 @@ def _decision(readout: Readout) -> Table:
         Text(f"{step.state} (now)", "bold") if step.current else Text(step.state, "dim") for step in readout.ladder
     ]
     rows: dict[str, str | Text] = {}
-    if isinstance(readout, FullReadout) and readout.segments and readout.compared_state != "internal":
+    if isinstance(readout, FullReadout) and words.has_segments(readout):
         rows["Segments"] = _visible(words.segments(readout))
     rows |= {
         "State": Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states"),

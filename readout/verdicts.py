@@ -1,201 +1,199 @@
-"""Compares one metric of a candidate with control: the effect, how bad it could still be, and the verdict."""
+"""Judges one metric of a candidate. The first guard that applies gives the verdict and its cause; nothing changes it."""
 
-import math
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Final, Literal, NamedTuple, get_args
 
-from contracts.comparison import Arm, units_needed
 from contracts.flags import Metric, Ratio
-from contracts.margins import DEFAULT_MARGIN, Margin
-from readout.observed import Pair, Sample
-from readout.result import EffectRow, Verdict
-from readout.statistics import Effect, Interval, Level, differ, effect_of, mean_reaches, quantile_reach, uneven
+from readout.comparison import Comparison, Finding, Standard, compare
+from readout.observed import NOTHING, Dominant, MetricSeen, Pair
+from readout.result import GOOD, Verdict
+from readout.shortfalls import Shortfall
+from readout.thresholds import COMPLETE_SHARE, HIDDEN_MARGIN, LEAST_CONTRAST, MANY, VALUE_GAP
+from sinks.population.cohort import Both
 
-TOLERATED: Final = 0.01
-"""The share of units that one variation may lose and another not."""
+Ground = Literal[
+    "guessed",
+    "unusable_source",
+    "lost_field",
+    "no_values",
+    "only_yes",
+    "not_comparable",
+    "shortfall",
+    "stopped_source",
+    "too_few",
+    "diluted",
+    "refusals",
+    "undeclared_split",
+    "dominant",
+    "interval",
+]
+"""The cause of a verdict."""
 
-_UNUSUAL: Final = 3.0
-"""Standard deviations by which units without a value may differ from the others."""
-
-_IN_TAIL: Final = 5
-"""Values beyond a quantile that it takes to bound it."""
+_FINDINGS: Final = get_args(Finding)
 
 
 @dataclass(frozen=True, slots=True)
-class Standard:
-    """What a comparison must meet."""
+class Circumstances:
+    """What holds for all metrics of a candidate. Harm is reported as soon as it shows; only a good verdict waits."""
 
-    level: Level
-    limit: Level | None = None
-    """The level of the interval's bad end, if it has its own."""
-    contrast: float = 1.0
-    """How different what the variations ran was, from 0 to 1. Dilution hides harm, so the margin shrinks with it."""
-    may_win: bool = True
-    """Harm is reported as soon as it shows; only a good verdict waits."""
+    is_comparable: bool = True
+    """Whether a difference says anything about the candidate."""
+    has_minimum_units: bool = True
+    has_unequal_refusals: bool = False
+    has_waited: bool = False
+    """Whether units have come for longer than a source may be behind."""
+    is_guessed: bool = False
+    """Whether an import has guessed which variation is control, or what a metric means."""
 
 
-@dataclass(frozen=True, slots=True)
-class Comparison:
-    """One metric of a candidate against control."""
+class Ruling(NamedTuple):
+    """A verdict, its cause, and the details of that cause."""
 
-    effect: Effect | None
-    """None where either side has fewer than two values."""
     verdict: Verdict
-    margin: Margin
-    """The non-inferiority margin. In the metric's own unit if control is too close to 0 for a share of it."""
-    loss: float | None
-    """How much worse it could still be, in the unit of `margin`; below 0 if it is better even then."""
+    ground: Ground
+    shortfall: Shortfall | None = None
+    dominant: Dominant | None = None
 
 
-def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Comparison:
-    """Compare a candidate with control.
+class Judgement(NamedTuple):
+    """The ruling on a metric, and the comparison that it is about."""
 
-    Without a margin in the flag file, any harm that is shown is too much. If one variation has fewer units with a
-    value, a verdict must hold even if the missing ones were unusual.
-    """
-    missing_share = _difference_in_missing(pair, metric, standard.level)
-    margin = metric.margin or DEFAULT_MARGIN
-    control, candidate = pair.control.arm, pair.candidate.arm
-    if control is None or candidate is None or min(control.count, candidate.count) < 2:  # noqa: PLR2004 - no variance
-        return Comparison(None, "unfit" if missing_share > TOLERATED else "too_few", margin, None)
-
-    strict = _estimate(pair, metric, standard.level)
-    effect = (
-        _with_bad_end_of(_estimate(pair, metric, standard.limit), strict, metric.goal) if standard.limit else strict
-    )
-
-    # From here on, all is in the unit of the margin, and an improvement is above 0.
-    bias = _possible_bias(pair, metric, missing_share)
-    is_surely_better = strict.absolute.towards(metric.goal).low > bias
-    improvement = effect.absolute.towards(metric.goal)
-    if margin.is_relative and effect.relative:
-        improvement = effect.relative.towards(metric.goal)
-        bias /= abs(control.value)
-    elif margin.is_relative:
-        margin = Margin(margin.in_unit_of(control.value), is_relative=False)
-
-    loss = bias - improvement.low
-    if loss > 0:
-        loss /= max(standard.contrast, TOLERATED)
-    tolerated_harm = margin.amount if metric.margin else 0
-    has_enough = min(control.count, candidate.count) >= values_needed(metric)
-
-    verdict: Verdict = "open"
-    if has_enough and improvement.high + bias < -tolerated_harm:
-        verdict = "worse"
-    elif missing_share > TOLERATED or bias > margin.amount / 2:
-        verdict = "unfit"
-    elif not has_enough or not standard.may_win:
-        verdict = "too_few"
-    elif is_surely_better:
-        verdict = "better"
-    elif loss < margin.amount and _can_be_as_good(metric, standard.contrast):
-        verdict = "as_good"
-    return Comparison(_within_the_possible(effect, pair, metric), verdict, margin, loss)
+    ruling: Ruling
+    comparison: Comparison
+    is_final: bool = False
+    """Whether that is the final analysis."""
 
 
-def looks_worse(row: EffectRow, metric: Metric | Ratio) -> bool:
-    """Return whether a row's interval excludes "no change", and its estimate is worse than the margin allows."""
-    if row.effect is None or row.low is None or row.high is None or row.control_value is None:
-        return False
-    improvement = Interval(row.effect, row.low, row.high).towards(metric.goal)
-    margin = (metric.margin or DEFAULT_MARGIN).in_unit_of(row.control_value)
-    return improvement.high < 0 and improvement.estimate < -margin
+def judge(
+    metric: Metric | Ratio,
+    seen: MetricSeen,
+    standard: Standard,
+    circumstances: Circumstances = Circumstances(),  # noqa: B008 - immutable
+    final: Standard | None = None,
+) -> Judgement:
+    """Judge a metric by the sequential test, or by the final analysis if that is due and shows more."""
+    # What little joins of an unusable source, or counts as 0, would mislead.
+    pair = Both(NOTHING, NOTHING) if seen.coverage.problem else seen.overall
+    sequential = _Analysis(metric, seen, pair, standard, circumstances).judge()
+    verdict = sequential.ruling.verdict
+    if final is None or seen.final is None or seen.coverage.problem or verdict in {"better", "worse"}:
+        return sequential
+
+    at_end = _Analysis(metric, replace(seen, declared=None), seen.final, final, circumstances).judge()
+    if metric.role == "primary":
+        decides = verdict == "open" or at_end.ruling.verdict in {"better", "worse"}
+    else:
+        decides = verdict == "open" and at_end.ruling.verdict == "as_good"
+    return at_end._replace(is_final=True) if decides else sequential
 
 
-def contrast_needed(metric: Metric | Ratio | EffectRow) -> float:
-    """Return the contrast below which non-inferiority cannot be shown. A quantile does not scale with dilution."""
-    return 0.95 if metric.quantile else 0.5
+@dataclass(frozen=True)
+class _Analysis:
+    """One look at a metric. Each guard returns a ruling, or None to pass."""
 
+    metric: Metric | Ratio
+    seen: MetricSeen
+    pair: Pair
+    standard: Standard
+    circumstances: Circumstances
 
-def values_needed(metric: Metric | Ratio) -> int:
-    """Return how many units with a value each variation needs for a verdict."""
-    needed = units_needed(metric.kind)
-    if metric.quantile and not metric.per_call:
-        return max(needed, round(_IN_TAIL / min(metric.quantile, 1 - metric.quantile)))
-    return needed
+    def judge(self) -> Judgement:
+        guards: Sequence[Callable[[], Ruling | None]] = (
+            self._unusable,
+            self._harm,
+            self._no_values,
+            self._not_comparable,
+            self._shortfall,
+            self._stopped_source,
+            self._too_few,
+            self._undecided,
+            self._refusals,
+            self._weaker_without_some,
+        )
+        ruling = next(filter(None, (guard() for guard in guards)), Ruling(self._comparison.finding, "interval"))
+        return Judgement(ruling, self._comparison)
 
+    def _unusable(self) -> Ruling | None:
+        if self.circumstances.is_guessed:
+            return Ruling("open", "guessed")
+        return Ruling("open", "unusable_source") if self.seen.coverage.problem else None
 
-def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
-    """Return whether variations differ in refused records, beyond chance and by enough to matter."""
-    rates = [count / of for count, of in zip(records, units, strict=True) if of]
-    return bool(rates) and max(rates) - min(rates) > TOLERATED and uneven(records, units)
+    def _harm(self) -> Ruling | None:
+        if self._comparison.finding != "worse" or not self.circumstances.is_comparable:
+            return None
+        return self._with_dominant("worse")
 
+    def _no_values(self) -> Ruling | None:
+        """Rule on values that all variations lack."""
+        valued = [(sample.arm, sample.known) for sample in self.pair if sample.arm]
+        if self.seen.coverage.lacks_field and self.seen.coverage.has_tail:
+            return Ruling("unfit", "lost_field")
 
-def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
-    """Return the effect with its confidence limits; each side needs two values."""
-    control, candidate = map(_arm, pair)
-    errors = level.errors(control.count + candidate.count)
-    if pair.control.ladder and pair.candidate.ladder:
-        return effect_of(*(quantile_reach(sample.ladder, errors) for sample in pair))
+        is_overdue = self.circumstances.has_waited and sum(sample.units for sample in self.pair) >= MANY
+        if self.seen.coverage.lacks_field or (not valued and is_overdue):
+            return Ruling("unfit", "no_values")
 
-    rare = 1.0 if metric.kind == "proportion" else max(map(_usual_reading, pair))
-    return effect_of(*mean_reaches(control, candidate, errors, rare))
+        is_always_yes = self.metric.kind == "proportion" and all(arm.value == 1 for arm, _ in valued)
+        is_incomplete = any(known < COMPLETE_SHARE for _, known in valued)
+        if is_always_yes and is_incomplete and sum(arm.count for arm, _ in valued) >= MANY:
+            return Ruling("unfit", "only_yes")  # as if a service left out `false`
+        return None
 
+    def _not_comparable(self) -> Ruling | None:
+        return None if self.circumstances.is_comparable else Ruling("too_few", "not_comparable")
 
-def _can_be_as_good(metric: Metric | Ratio, contrast: float) -> bool:
-    """Nobody has said how much worse a primary metric without a margin may be, so it is never as good."""
-    has_margin = metric.margin is not None or metric.role != "primary"
-    return has_margin and contrast >= contrast_needed(metric)
+    def _shortfall(self) -> Ruling | None:
+        """Rule on values that one variation lacks. A good finding has survived their worst case, and stands."""
+        comparison, goal = self._comparison, self.metric.goal
+        if comparison.finding in GOOD:
+            return None
+        for shortfall in sorted(comparison.shortfalls, key=lambda shortfall: -shortfall.gap):
+            hides_margin = shortfall.flattery(goal) > HIDDEN_MARGIN * comparison.allowed
+            hides_harm = shortfall.detraction(goal) > HIDDEN_MARGIN * comparison.allowed
+            if hides_margin or (shortfall.gap > VALUE_GAP and (shortfall.is_of_candidate or hides_harm)):
+                return Ruling("unfit", "shortfall", shortfall)
+        return None
 
+    def _stopped_source(self) -> Ruling | None:
+        return Ruling("unfit", "stopped_source") if self.seen.coverage.stop else None
 
-def _arm(sample: Sample) -> Arm:
-    return sample.arm or Arm(0, 0.0, 0.0)
+    def _too_few(self) -> Ruling | None:
+        has_enough = self._comparison.has_enough and self.circumstances.has_minimum_units
+        return None if has_enough else Ruling("too_few", "too_few")
 
+    def _undecided(self) -> Ruling | None:
+        if self._comparison.finding != "open":
+            return None
+        return Ruling("open", "diluted") if self.standard.contrast < LEAST_CONTRAST else self._with_dominant("open")
 
-def _with_bad_end_of(lenient: Effect, strict: Effect, goal: str) -> Effect:
-    def combine(bad: Interval, good: Interval) -> Interval:
-        if goal == "increase":
-            return Interval(good.estimate, bad.low, good.high)
-        return Interval(good.estimate, good.low, bad.high)
+    def _refusals(self) -> Ruling | None:
+        """Rule on refused records: those that remain may flatter the candidate."""
+        return Ruling("open", "refusals") if self.circumstances.has_unequal_refusals else None
 
-    relative = combine(lenient.relative, strict.relative) if lenient.relative and strict.relative else None
-    return Effect(combine(lenient.absolute, strict.absolute), relative)
+    def _weaker_without_some(self) -> Ruling | None:
+        """Rule on a good finding that rests on periods with an undeclared split, or on one unit or customer."""
+        rulings = [Ruling(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants]
+        if self.seen.declared is not None:
+            rulings.append(Ruling(compare(self.seen.declared, self.metric, self.standard).finding, "undeclared_split"))
 
+        weakest = min(rulings, key=lambda ruling: _FINDINGS.index(ruling.verdict), default=None)
+        if weakest is None or _FINDINGS.index(weakest.verdict) >= _FINDINGS.index(self._comparison.finding):
+            return None
+        return weakest if weakest.verdict == "as_good" else weakest._replace(verdict="open")
 
-def _within_the_possible(effect: Effect, pair: Pair, metric: Metric | Ratio) -> Effect:
-    """Cut the limits where the candidate's value would be below 0, or a proportion above 1."""
-    control = _arm(pair.control).value
-    is_proportion = metric.kind == "proportion"
-    lowest = -control if is_proportion or not any(sample.may_be_negative for sample in pair) else -math.inf
-    highest = 1 - control if is_proportion else math.inf
+    def _with_dominant(self, finding: Finding) -> Ruling:
+        """Return the finding as the verdict, and name a unit or customer without which the metric would be good."""
+        dominant = next((dominant for dominant, without in self._without_dominants if without in GOOD), None)
+        return Ruling(finding, "interval", dominant=dominant)
 
-    def cut(interval: Interval, scale: float) -> Interval:
-        return Interval(interval.estimate, max(interval.low, lowest / scale), min(interval.high, highest / scale))
+    @cached_property
+    def _comparison(self) -> Comparison:
+        return compare(self.pair, self.metric, self.standard)
 
-    return Effect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
-
-
-def _difference_in_missing(pair: Pair, metric: Metric | Ratio, level: Level) -> float:
-    """Return by how much the shares of units with a value differ; 0 if that may be chance.
-
-    A metric that takes absence for a value has one for each unit. It lacks them all, 1, if no event came from one
-    variation while the other has too many for that to be chance.
-    """
-    if isinstance(metric, Metric) and metric.missing is not None:
-        read = [sample.read for sample in pair]
-        # A guardrail or an error that only one variation causes is a result, not a fault of the feed.
-        may_be_silent = metric.reads == "guardrail" or (metric.goal == "decrease" and not pair.control.read)
-        is_silent = not min(read) and uneven(read, [sample.units for sample in pair], level.alpha)
-        return float(is_silent and not may_be_silent)
-
-    valued = [_arm(sample).count for sample in pair]
-    units = [round(count / sample.known) if count else sample.units for count, sample in zip(valued, pair, strict=True)]
-    return abs(pair.control.known - pair.candidate.known) if differ(valued, units, level.alpha) else 0.0
-
-
-def _possible_bias(pair: Pair, metric: Metric | Ratio, missing_share: float) -> float:
-    """Return by how much the units that only one variation lacks could move the effect."""
-    spread = 1.0
-    if metric.kind != "proportion":
-        spread = _UNUSUAL * math.sqrt(max(_arm(sample).variance for sample in pair))
-    return spread * missing_share / max(sample.known for sample in pair)
-
-
-def _usual_reading(sample: Sample) -> float:
-    """Return what a single unit may add that most do not have: the usual size of what was read."""
-    arm = _arm(sample)
-    if not sample.read:
-        return 0.0
-    return math.sqrt(arm.variance * sample.units * sample.known / sample.read) or abs(arm.value)
+    @cached_property
+    def _without_dominants(self) -> list[tuple[Dominant, Finding]]:
+        """The finding without each dominant unit or customer, where enough units remain for one."""
+        comparisons = ((each, compare(each.others, self.metric, self.standard)) for each in self.seen.dominants)
+        return [(dominant, comparison.finding) for dominant, comparison in comparisons if comparison.has_enough]

@@ -10,7 +10,7 @@ from contracts.margins import Margin
 from readout.format import ahead, amount, day, duration, label, listed, moment, unit_name
 from readout.reasons import of_test, of_variation, reasons
 from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout
-from readout.verdicts import contrast_needed
+from readout.thresholds import LEAST_CONTRAST
 
 VERDICTS: Final = {
     "better": "better",
@@ -72,7 +72,9 @@ def headline(readout: Readout) -> str:
     if not isinstance(readout, FullReadout):
         return "Pause the rollout" if readout.next_step else "Nothing to compare yet"
     if readout.next_step is None:
-        return "The experiment is offline"
+        return "No recommendation yet" if readout.imported else "The experiment is offline"
+    if readout.next_step == "keep_control" and readout.imported:
+        return "The imported test shows no winner"
     if readout.next_step != "continue":
         names = [name for name, step in readout.next_steps.items() if step == readout.next_step]
         return _HEADLINES[readout.next_step].format(listed(names), control=readout.control)
@@ -86,6 +88,8 @@ def headline(readout: Readout) -> str:
 
 def summary(readout: Readout) -> str:
     """Say why, in one paragraph."""
+    if readout.imported and readout.imported.open_questions:
+        return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
         return " ".join([*reasons(readout), *_too_late(readout)])
     fired = "A rollback rule has fired. " if any(each.recent for each in readout.signals) else ""
@@ -94,7 +98,18 @@ def summary(readout: Readout) -> str:
 
 def brief(readout: Readout) -> str:
     """Say why, in one sentence."""
-    return next(iter(reasons(readout)), "") if isinstance(readout, FullReadout) else summary(readout)
+    sentences = reasons(readout) if isinstance(readout, FullReadout) and not is_guessed(readout) else []
+    return sentences[0] if sentences else summary(readout)
+
+
+def is_guessed(readout: Readout) -> bool:
+    """Return whether the figures rest on what an import has guessed, so that nothing is called better or worse."""
+    return readout.imported is not None and bool(readout.imported.open_questions)
+
+
+def commands(readout: Readout) -> Sequence[str]:
+    """Return the commands that settle what an import has left open."""
+    return readout.imported.commands if readout.imported else ()
 
 
 class Advice(NamedTuple):
@@ -107,10 +122,12 @@ class Advice(NamedTuple):
 
 def advice(readout: Readout) -> tuple[str, list[Advice]]:
     """Return why the step is proposed, and if there are several variations, what to do with each."""
-    if not isinstance(readout, FullReadout) or len(readout.next_steps) == 1:
+    if not isinstance(readout, FullReadout) or len(readout.next_steps) == 1 or is_guessed(readout):
         return summary(readout), []
+    runners_up = {reason.variation for reason in readout.reasons if reason.rule == "runner_up"}
+    no_step = "undecided" if readout.imported else "offline"
     rows = [
-        Advice(name, step or "offline", " ".join(of_variation(readout, name)))
+        Advice(name, "runner_up" if name in runners_up else step or no_step, " ".join(of_variation(readout, name)))
         for name, step in readout.next_steps.items()
     ]
     return " ".join([*of_test(readout), *_too_late(readout)]), rows if any(each.why for each in rows) else []
@@ -169,6 +186,8 @@ def _why_not_in_test(readout: FullReadout, row: MetricRow) -> str | None:
     """Say why a metric is not gaining the units of a running A/B test; None if it is."""
     if row.problem:
         return "not read"
+    if readout.imported:
+        return f"with about {float(f'{row.units_needed:.2g}'):,.0f} units" if row.units_needed else "not in this test"
     if halted := _HALTED.get(readout.next_steps[row.variation]):
         return halted
     if row.is_provisional:
@@ -181,7 +200,7 @@ def _when_known(readout: FullReadout, row: MetricRow) -> str:
         return ahead(row.ready_at, readout.as_of)
     if not row.units or not row.control_units:
         return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
-    if row.contrast < contrast_needed(row):
+    if row.contrast < LEAST_CONTRAST:
         return "never: too diluted"
     return "not within a year" if row.allowed.amount else "never: name a margin"
 
@@ -240,6 +259,8 @@ def _worse(row: MetricRow, change: float | None) -> str:
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
     """Return the verdict on a metric; before the test, only harm is in question."""
+    if is_guessed(readout):
+        return ""
     if readout.compared_state == "internal":
         return "no values" if isinstance(row, MetricRow) and row.value is None else "has values"
     if readout.compared_state == "canary" and row.verdict in _OPEN and row.effect is not None:
@@ -292,6 +313,11 @@ def remarks(readout: Readout) -> list[str]:
     return [*readout.notes, *corrections, *problems, *readout.deleted]
 
 
+def has_segments(readout: FullReadout) -> bool:
+    """Return whether segments are compared."""
+    return bool(readout.segments) and readout.compared_state != "internal" and not is_guessed(readout)
+
+
 def segments(readout: FullReadout) -> str:
     """Say in which segments a variation is shown to be worse than control."""
     harmed = [(row.attribute, row.value, row.variation) for row in readout.segments if row.verdict == "worse"]
@@ -303,5 +329,5 @@ def segments(readout: FullReadout) -> str:
     if any(reason.rule == "segment" for reason in readout.reasons):
         return "A segment is worse, probably by more than the margin"
     if any(row.verdict == "worse" and row.role != "other" for row in readout.metrics):
-        return "The harm is not shown to be confined to a segment"
+        return "No single segment explains the harm"
     return "No segment is shown to be harmed"

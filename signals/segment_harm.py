@@ -7,14 +7,14 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.comparison import Arm, half_width, quantile_arm, tuned_to, units_needed
+from contracts.comparison import Arm, boundary, half_width, quantile_limits, tuned_to, units_needed
 from contracts.durations import DAY, HOUR
 from contracts.flag_files import SegmentRule
 from contracts.flags import Metric, load_contract
@@ -22,7 +22,7 @@ from contracts.lookalikes import most_alike
 from contracts.times import format_time
 from signals.detector import Detector, Scale, Stretch, Watch, by_variation
 from signals.readings import is_in_window_sql, is_read_sql, reading_sql
-from signals.rollbacks import restarts
+from signals.rollbacks import is_abandoned, restarts
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, together
 from sinks.formats.arrays import Booleans, Coded, Integers
@@ -46,8 +46,6 @@ _TESTS: Final = 300
 
 _ENOUGH_UNITS: Final = 1_000
 """In a sample, among which a segment is missing only if it is rare or misspelt."""
-
-_EXPECTED: Final = 20  # units in an hour: with fewer, there may be none by chance
 
 _Value = TypeVar("_Value", float, Floats)
 
@@ -225,17 +223,26 @@ class _Pair:
         units = self.units.at(self.units.time >= since)
         control, treatment = (units.at(units.variation == each) for each in (self.control, self.variation))
         alpha = _ALPHA / tests / len(rule.segments) / (len(contract.variations) - 1)
-        needed, rows = self.detector.scale().units, []
-        arms = (_arms(each, metric, self.looks) for each in (control, treatment))
-        for one, other, came in zip(*arms, _came(treatment, self.looks, DAY), strict=True):
-            count, loss, width = min(one.count, other.count), 0.0, math.inf
-            if count >= needed and came:
-                loss = self.detector.loss(one.value, other.value)
-                width = half_width(one, other, tuned_to(contract), alpha, float(metric.kind == "proportion"))
-            rows.append((count, needed, one.value, other.value, loss, width, since))
-        names = ("units", "needed", "control", "value", "loss", "margin", "since")
-        found = dict(zip(names, np.array(rows, float).T, strict=True))
-        return found | {"closeness": np.maximum(found["loss"] / np.maximum(found["margin"], rule.worse_by), 0)}
+        needed = self.detector.scale().units
+        estimate = _quantiles if metric.quantile else _means
+        counts = np.minimum(*(np.searchsorted(each.time, self.looks) for each in (control, treatment)))
+        is_judged = (counts >= needed) & (_came(treatment, self.looks, DAY) > 0)
+
+        estimates = estimate(control, treatment, self.looks, _Test(metric, tuned_to(contract), alpha))
+        of_control, of_treatment, down, up = np.array([*estimates], float).T
+        is_gain = metric.goal == "increase"
+        loss = np.where(is_judged, self.detector.loss(of_control, of_treatment), 0)
+        margin = np.where(is_judged, up if is_gain else down, math.inf)
+        return {
+            "units": counts.astype(float),
+            "needed": np.full(len(counts), float(needed)),
+            "control": of_control,
+            "value": of_treatment,
+            "loss": loss,
+            "most": loss + np.where(is_judged, down if is_gain else up, math.inf),
+            "since": np.full(len(counts), float(since)),
+            "closeness": np.maximum(loss / np.maximum(margin, rule.worse_by), 0),
+        }
 
     def recent_losses(self, since: int, tests: int = 1) -> dict[str, Floats]:
         """Return the same for the units since the day before each look, and since that time."""
@@ -250,27 +257,63 @@ class _Pair:
         harm = max(abs(numbers["control"] - numbers["value"]), allowed)
         for found in (self.losses(signal.time), self.recent_losses(signal.time)):
             is_within = (found["units"] >= found["needed"]) & (found["loss"] < allowed)
-            is_healed |= is_within & (found["loss"] + found["margin"] < harm)
-        own = self.units.at(self.units.variation == self.variation)
-        hour, day = (_came(own, self.looks, span) for span in (LOOK, DAY))
-        is_gone: Booleans = (day == 0) | ((hour == 0) & (day * LOOK >= _EXPECTED * DAY))
+            is_healed |= is_within & (found["most"] < harm)
+        is_gone = is_abandoned(self.units, self.variation, self.looks)
         since = max(signal.time, int(self.looks[0]) - 2 * LOOK)
         restarted = restarts(self.units, self.variation, since, int(self.looks[-1]))
         return is_healed | is_gone | np.isin(self.looks, -(-restarted // LOOK) * LOOK)
 
 
-def _arms(units: Sightings, metric: Metric, looks: Integers) -> Iterator[Arm]:
-    """Yield the statistics of all units before each look."""
+class _Test(NamedTuple):
+    """A sequential test of a metric."""
+
+    metric: Metric
+    tuned_to: int
+    alpha: float
+
+
+class _Estimate(NamedTuple):
+    """The values of control and of a variation, and how far their difference may be below and above the observed one."""
+
+    control: float = 0.0
+    value: float = 0.0
+    down: float = math.inf
+    up: float = math.inf
+
+
+def _means(control: Sightings, treatment: Sightings, looks: Integers, test: _Test) -> Iterator[_Estimate]:
+    """Yield the means of all units before each look."""
+    for one, other in zip(_arms(control, looks), _arms(treatment, looks), strict=True):
+        if one is None or other is None:
+            yield _Estimate()
+            continue
+        width = half_width(one, other, test.tuned_to, test.alpha, float(test.metric.kind == "proportion"))
+        yield _Estimate(one.value, other.value, width, width)
+
+
+def _quantiles(control: Sightings, treatment: Sightings, looks: Integers, test: _Test) -> Iterator[_Estimate]:
+    """Yield the quantiles of all units before each look, with the interval that readouts have."""
+    for look in looks:
+        samples = [units.value[: np.searchsorted(units.time, look)] for units in (control, treatment)]
+        if not all(map(len, samples)):
+            yield _Estimate()
+            continue
+        errors = boundary(sum(map(len, samples)), test.tuned_to, test.alpha) * np.array([-1, 0, 1])
+        (control_low, one, control_high), (low, other, high) = (
+            quantile_limits(values, np.ones(len(values)), test.metric.quantile or 0, len(values), errors)
+            for values in samples
+        )
+        yield _Estimate(
+            one, other, math.hypot(control_high - one, other - low), math.hypot(one - control_low, high - other)
+        )
+
+
+def _arms(units: Sightings, looks: Integers) -> Iterator[Arm | None]:
+    """Yield the statistics of all units before each look; None without a variance."""
     counts = np.searchsorted(units.time, looks)
     sums, squares = (np.append(0, np.cumsum(units.value**power))[counts] for power in (1, 2))
     for count, total, square in zip(counts.tolist(), sums.tolist(), squares.tolist(), strict=True):
-        if count < 2:  # noqa: PLR2004 - there is no variance
-            yield Arm(count, 0.0, 0.0)
-        elif metric.quantile is not None:
-            yield quantile_arm(units.value[:count], metric.quantile)
-        else:
-            mean = total / count
-            yield Arm(count, mean, (square - count * mean**2) / (count - 1))
+        yield Arm(count, total / count, (square - total**2 / count) / (count - 1)) if count > 1 else None
 
 
 def _came(units: Sightings, looks: Integers, span: int) -> Integers:

@@ -7,18 +7,20 @@ import numpy as np
 
 from contracts.durations import DAY
 from contracts.flags import Metric, Ratio
-from readout.observed import Calls, MetricSeen, Pair, Sample
+from readout.observed import Calls, MetricSeen, Sample
+from readout.observing.dominants import Dominance
 from readout.observing.samples import Sampler, sample_of, share_of
+from readout.thresholds import ROUTE_SAMPLE
 from sinks.formats.arrays import Booleans
 from sinks.population.cohort import Both, Cohort, Floats, Values
 from sinks.population.entries import Group, Percentages
 from sinks.population.population import LATEST, Population
 from sinks.population.traffic import ALWAYS, Span
 
-_FEWEST_LATELY: Final = 20  # units that show which route runs
+_EXTREME: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
 
-def read_calls(population: Population, cohort: Cohort, recent: Mapping[str, Cohort]) -> Calls:
+def read_calls(population: Population, cohort: Cohort, dominance: Dominance, recent: Mapping[str, Cohort]) -> Calls:
     """Return the calls of the compared phase, and of recent traffic; its shortest scope is first."""
     group, weights = cohort.groups.candidate, cohort.weights.candidate
     marks = {
@@ -26,14 +28,15 @@ def read_calls(population: Population, cohort: Cohort, recent: Mapping[str, Coho
         "failure": group["failed"],
         "unanswered": group["failed"] | group["cancelled"],
     }
-    unanswered_lately = {scope: _unanswered(own) for scope, own in recent.items() if own.is_concurrent}
+    unanswered = _unanswered(cohort)
+    unanswered_lately = {scope: _unanswered(own).pair() for scope, own in recent.items() if own.is_concurrent}
 
     ran_lately = _ran_own_route(next(iter(recent.values())))
-    own_route_lately = _share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= _FEWEST_LATELY else 1.0
+    own_route_lately = _share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= ROUTE_SAMPLE else 1.0
     latest = population.cohort(cohort.names.candidate, LATEST).groups
     stops = zip(cohort.names, cohort.stops, strict=True)
     return Calls(
-        unanswered=MetricSeen(_unanswered(cohort), recent=unanswered_lately),
+        unanswered=MetricSeen(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
         rates={name: share_of(is_marked, weights) for name, is_marked in marks.items()},
         own_route=_share(_ran_own_route(cohort), weights),
         control_route=_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
@@ -42,6 +45,7 @@ def read_calls(population: Population, cohort: Cohort, recent: Mapping[str, Coho
         latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
         is_running=Both(*(_is_running(population, name, own) for name, own in stops)),
         quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
+        unreported=_unreported(population, cohort.names.candidate),
     )
 
 
@@ -55,6 +59,41 @@ def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
         for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
     )
     return round(candidate - control, 6)
+
+
+def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float] | None:
+    """Return which observed quantiles bound those of the two routes themselves; None if no routes were mixed.
+
+    If a share f of the candidate's values are from other routes, these may be its best ones. Its route's own quantile q
+    is then the observed quantile q(1 - f) + f. Control's values from the candidate's route may be its worst ones.
+    """
+    cohort, quantile = sampler.cohort, metric.quantile
+    if quantile is None or contrast_of(sampler, metric) == 1:
+        return None
+
+    foreign = []
+    for is_candidate, group, weights, values in zip(
+        (False, True), cohort.groups, cohort.weights, sampler.values, strict=True
+    ):
+        percentages = group.ran(cohort.names.candidate, metric.window_us)
+        percentages = 100 - percentages if is_candidate else percentages
+        if values.is_per_call and values.size is not None:
+            foreign.append(_share(percentages, weights * values.size, values.is_due))
+        else:  # one call may decide a unit's value
+            foreign.append(_share(np.where(percentages > 0, np.uint8(100), np.uint8(0)), weights, values.is_due))
+
+    is_raised = (metric.goal == "increase", metric.goal == "decrease")
+    shifted = (quantile * (1 - share) + share * is_up for share, is_up in zip(foreign, is_raised, strict=True))
+    return Both(*(min(max(each, _EXTREME), 1 - _EXTREME) for each in shifted))
+
+
+def _unreported(population: Population, variation: str) -> float:
+    """Return the share of a variation's calls in the compared phase that say nothing of what ran."""
+    history, traffic = population.history, population.history.traffic
+    spans = history.during([population.phase], population.candidates[variation])
+    is_compared = traffic.of(variation) & np.logical_or.reduce([span.contains(traffic.last) for span in spans])
+    is_unreported = traffic.route.where(lambda *report: not any(report))
+    return float(traffic.calls[is_compared & is_unreported].sum() / max(traffic.calls[is_compared].sum(), 1))
 
 
 def _ran_own_route(cohort: Cohort) -> Percentages:
@@ -72,9 +111,9 @@ def _share(percentages: Percentages, weights: Floats, is_counted: Booleans | Non
     return round(float(np.average(percentages, weights=weights)) / 100, 9) if weights.any() else 0.0
 
 
-def _unanswered(cohort: Cohort) -> Pair:
-    """Return the share of calls that failed or were cancelled."""
-    return Sampler(cohort, Both(*(_calls_with(group, "unanswered") for group in cohort.groups))).pair()
+def _unanswered(cohort: Cohort) -> Sampler:
+    """Return the share of each unit's calls that failed or were cancelled."""
+    return Sampler(cohort, Both(*(_calls_with(group, "unanswered") for group in cohort.groups)))
 
 
 def _share_of_calls(group: Group, counted: str) -> Sample:
@@ -83,8 +122,9 @@ def _share_of_calls(group: Group, counted: str) -> Sample:
 
 
 def _calls_with(group: Group, counted: str) -> Values:
-    calls = group[counted].astype(float)
-    return Values(np.ones(len(group), bool), calls > 0, calls, group["calls"].astype(float))
+    """Return a share of each unit's calls. Units count once, so that no script outweighs the users."""
+    shares = group[counted] / group["calls"]
+    return Values(np.ones(len(group), bool), shares > 0, shares)
 
 
 def _is_running(population: Population, variation: str, stops: Sequence[Span]) -> bool:

@@ -77,8 +77,11 @@ def read_losses(population: Population, entered: Span | None) -> tuple[Losses, l
     connection, history = population.connection, population.history
     spans = history.during([population.phase], min(population.candidates.values(), default=0))
     refused = Counter[str]()
+    unassigned = 0
     for (variation, _), count in read_refused(connection, history.contract.flag_key, spans).items():
-        if variation is not None:
+        if variation is None:
+            unassigned += count
+        else:
             refused[variation] += count
 
     expired = Counter[str]()  # by kind of event, in µs
@@ -90,7 +93,8 @@ def read_losses(population: Population, entered: Span | None) -> tuple[Losses, l
             gaps.append((overlap, records or 0))
 
     share = max(expired.values(), default=0) / entered.length if entered else 0.0
-    return Losses(dict(sorted(refused.items())), min(share, 1.0), unaccounted(connection)), [*_describe_gaps(gaps)]
+    losses = Losses(dict(sorted(refused.items())), min(share, 1.0), unaccounted(connection), unassigned)
+    return losses, [*_describe_gaps(gaps)]
 
 
 def whereabouts(population: Population) -> Iterator[str]:

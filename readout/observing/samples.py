@@ -6,10 +6,11 @@ from itertools import repeat
 from typing import Final
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.comparison import Arm, weighted_quantile
+from contracts.comparison import Arm, quantile_limits, weighted_quantile
 from readout.observed import Pair, Sample
 from readout.statistics import RUNGS, quantile_reach
 from sinks.formats.arrays import Booleans, Integers
@@ -32,9 +33,15 @@ class Sampler:
     cohort: Cohort
     values: Both[Values]
     quantile: float | None = None
+    undiluted: Both[float] | None = None
+    """The quantiles that bound those of the two routes themselves, if calls ran other routes too."""
 
     def pair(self, rows: Sequence[Rows] = (EVERY_UNIT, EVERY_UNIT)) -> Pair:
-        return self.cohort.map(sample_of, self.values, self.cohort.weights, repeat(self.quantile), rows)
+        pair = self.cohort.map(sample_of, self.values, self.cohort.weights, repeat(self.quantile), rows)
+        if self.undiluted is None:
+            return pair
+        bounds = self.cohort.map(sample_of, self.values, self.cohort.weights, self.undiluted, rows)
+        return Both(*(replace(sample, undiluted=bound.ladder) for sample, bound in zip(pair, bounds, strict=True)))
 
     def without(self, spans: Sequence[Span]) -> "Sampler":
         """Leave out the units that entered in these spans."""
@@ -54,25 +61,38 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     has_value = is_due & ~np.isnan(total)
 
     units = int(np.count_nonzero(is_due))
-    read = int(np.count_nonzero(is_due & values.is_read[rows]))
+    is_read = is_due & values.is_read[rows]
+    read = int(np.count_nonzero(is_read))
     if not has_value.any():
         return Sample(None, units, read, 0.0)
 
-    due_weights = _only(weights, is_due)
-    weights, total = _only(weights, has_value), _only(total, has_value)
-    known = 1.0 if len(weights) == units else float(weights.sum() / due_weights.sum())
-    may_be_negative = bool(total.min() < 0)
+    due_weight = float(_only(weights, is_due).sum())
+    sample = Sample(
+        arm=None,
+        units=units,
+        read=read,
+        known=1.0 if np.count_nonzero(has_value) == units else float(weights[has_value].sum()) / due_weight,
+        cleared=int(np.count_nonzero(is_read & (total == 0))),
+    )
+    if read < units and values.unanswered is not None:
+        has_failed = is_due & ~is_read & (values.unanswered[rows] > 0)
+        sample = replace(sample, failed=float(weights[has_failed].sum()) / due_weight)
+    if values.lacking is not None:
+        sample = replace(sample, lacking=_mean_of_known(values.lacking[rows], has_value))
 
+    weights, total = _only(weights, has_value), _only(total, has_value)
+    may_be_negative = bool(total.min() < 0)
     if quantile is None:
         size = None if values.size is None else _only(values.size[rows], has_value)
-        return Sample(_mean(total, size, weights), units, read, known, may_be_negative=may_be_negative)
+        return replace(sample, arm=_mean(total, size, weights), may_be_negative=may_be_negative)
 
     if values.calls is None:
         ladder = _ladder(total, weights, quantile, _effective_size(weights))
     else:
         calls = values.calls[rows] if isinstance(rows, slice) else values.calls.take(rows)
         ladder = _ladder_of_calls(calls if has_value.all() else calls.filter(has_value), weights, quantile)
-    return Sample(_quantile_arm(ladder, weights), units, read, known, ladder, may_be_negative or ladder[0] < 0)
+    arm = _quantile_arm(ladder, weights)
+    return replace(sample, arm=arm, ladder=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
 
 
 def share_of(is_yes: Booleans, weights: Floats) -> Sample:
@@ -83,6 +103,11 @@ def share_of(is_yes: Booleans, weights: Floats) -> Sample:
 
 def _only(column: Floats, is_kept: Booleans) -> Floats:
     return column if is_kept.all() else column[is_kept]
+
+
+def _mean_of_known(shares: npt.NDArray[np.float32], is_counted: Booleans) -> float:
+    known = shares[is_counted & ~np.isnan(shares)]
+    return round(float(known.mean(dtype=float)), 6) if len(known) else 0.0
 
 
 def _effective_size(weights: Floats) -> float:
@@ -115,12 +140,7 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
 
 def _ladder(values: Floats, weights: Floats, quantile: float, effective_size: float) -> list[float]:
     """Return the order statistics that are the confidence limits of a quantile."""
-    shares = quantile + _ERRORS * np.sqrt(quantile * (1 - quantile) / effective_size)
-
-    # The rank of a tail quantile is skewed (Cornish-Fisher); only the side that this widens is corrected.
-    skew = np.maximum(_ERRORS**2 - 1, 0) * (1 - 2 * quantile) / 6 / effective_size
-    shares += np.where(skew * _ERRORS > 0, skew, 0)
-    return [*weighted_quantile(values, weights, shares.clip(0, 1)).tolist()]
+    return [*quantile_limits(values, weights, quantile, effective_size, _ERRORS).tolist()]
 
 
 def _ladder_of_calls(calls: pa.ListArray, weights: Floats, quantile: float) -> list[float]:

@@ -13,7 +13,7 @@ from sinks.population.cohort import Cohort
 from sinks.population.history import History
 
 _MOST_ATTRIBUTES: Final = 8
-"""That form segments, if the flag file lists none."""
+"""That form segments, and that are read as IDs, if the flag file lists none."""
 
 _MOST_NAMES: Final = 8
 """Of exposures' `segments`."""
@@ -52,13 +52,21 @@ class Members(NamedTuple):
     """In control, and in the candidate."""
 
 
-def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> list[str]:
-    """Return the attributes that form segments: those that the flag file lists, or else those that exposures have."""
-    units = {metric.unit for metric in contract.all_metrics}
+def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> tuple[list[str], list[str]]:
+    """Return the attributes that form segments, and those that are IDs.
+
+    The first are those that the flag file lists, or else those that exposures have with few values.
+    """
+    units = [*dict.fromkeys(metric.unit for metric in contract.all_metrics if metric.unit)]
     if contract.attributes is not None:
-        return [name for name in contract.attributes if name not in units]
-    names = attribute_names(connection, contract.flag_key)
-    return [name for name, repeats in names.items() if repeats and name not in units][:_MOST_ATTRIBUTES]
+        return [name for name in contract.attributes if name not in units], units
+
+    names = {
+        name: repeats for name, repeats in attribute_names(connection, contract.flag_key).items() if name not in units
+    }
+    attributes = [name for name, repeats in names.items() if repeats]
+    ids = [name for name, repeats in names.items() if not repeats]
+    return attributes[:_MOST_ATTRIBUTES], [*units, *ids[:_MOST_ATTRIBUTES]]
 
 
 def choose_names(connection: duckdb.DuckDBPyConnection, history: History, attributes: Sequence[str]) -> list[str]:

@@ -1,6 +1,7 @@
 """Says why a metric lacks values: its source does not cover some units, or its rows join none."""
 # ruff: noqa: S608 - SQL is composed of our own names; users' texts are parameters
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import duckdb
@@ -9,14 +10,12 @@ import numpy as np
 from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime
 from readout.format import share
-from readout.observed import MANY, Coverage
+from readout.observed import Coverage, Stop
+from readout.thresholds import MANY, PLACEHOLDER_SHARE
 from sinks.population.cohort import Cohort, Measurement
 from sinks.population.population import Population
 from sinks.population.silences import SURELY_SOME
 from sinks.warehouse.views import relation
-
-_SWALLOWS: Final = 0.5
-"""An ID with a larger share of all units is a placeholder, such as `undefined`."""
 
 _EVENTS: Final = """
     SELECT unit_id, event_time, $field IS NULL OR source.value_of("values", $field) IS NOT NULL AS has_field
@@ -79,6 +78,7 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
         problem=problem,
         stray_id=stray_id,
         pending_units=measured.pending_units,
+        stop=next(_stops(measured), None),
     )
 
 
@@ -103,6 +103,12 @@ def attribute_names(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dic
         {"flag_key": flag_key},
     ).fetchall()
     return dict(rows)
+
+
+def _stops(measured: Measurement) -> Iterator[Stop]:
+    for is_of_candidate, since in zip((False, True), measured.stopped_since, strict=True):
+        if since is not None:
+            yield Stop(is_of_candidate, to_datetime(since))
 
 
 def _due_entries(cohort: Cohort, measured: Measurement) -> tuple[int, int]:
@@ -154,7 +160,7 @@ def _unit_problem(population: Population, cohort: Cohort, metric: Metric) -> str
         return f"no exposure has the attribute {metric.unit}" + (f"; they have: {others}" if others else "")
 
     largest = members.max() / members.sum()
-    if members.sum() < MANY or largest <= _SWALLOWS or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
+    if members.sum() < MANY or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
         return None
     ids = [each for group in cohort.groups for each in group["unit_id"].filter(group["members"] == members.max())]
     return f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; leave it out where it is unknown"

@@ -7,17 +7,18 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY
 from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime, to_microseconds
 from readout.observed import INCIDENTS, RECENT_SEGMENTS, Coverage, MetricSeen, Pair, Point, Segment, Trial, ordered
-from readout.observing.calls import contrast_of, read_calls
+from readout.observing.calls import contrast_of, read_calls, undiluted_quantiles
+from readout.observing.days import days_with_values
+from readout.observing.dominants import Dominance
 from readout.observing.samples import Sampler
 from readout.observing.segments import Members, find_segments
 from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
 from readout.result import PeriodRow
-from sinks.formats.arrays import Integers, is_first
 from sinks.population.cohort import Both, Cohort, is_awaited
 from sinks.population.entries import Group
 from sinks.population.population import PHASE, RECENT, Population
@@ -49,7 +50,7 @@ class TrialReader:
             metrics={metric.name: self._metric(metric) for metric in metrics},
             periods=self._periods,
             clean=self._clean(metrics[0]),
-            calls=read_calls(self.population, cohort, self._recent_cohorts(None)),
+            calls=read_calls(self.population, cohort, self._dominance(None), self._recent_cohorts(None)),
             imbalance=find_imbalance(cohort, listed),
         )
 
@@ -71,18 +72,20 @@ class TrialReader:
         cohort = self._cohort_of(PHASE, metric.unit)
         measured = cohort.measure(metric, so_far=self.population.is_provisional)
         sampler = Sampler(cohort, measured.values, metric.quantile)
+        sampler = replace(sampler, undiluted=undiluted_quantiles(sampler, metric))
         overall = sampler.pair()
         seen = MetricSeen(
             overall=overall,
             declared=self._declared(sampler),
             contrast=contrast_of(sampler, metric),
             coverage=coverage_of(self.population, cohort, metric, measured),
-            trend=[*_trend(sampler, overall)],
+            trend=[*_trend(replace(sampler, undiluted=None), overall)],
+            dominants=self._dominance(metric.unit).of_metric(sampler, metric),
         )
         if metric.unit:
             seen = replace(seen, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
         if metric.role == "primary":
-            seen = replace(seen, days=_days_with_values(sampler))
+            seen = replace(seen, days=days_with_values(sampler, self._entry_time(metric)))
         if metric.role != "other":
             seen = replace(seen, final=self._final(sampler, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
@@ -90,6 +93,17 @@ class TrialReader:
         if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
             seen = self._with_recent_traffic(seen, metric)
         return seen
+
+    @cached_property
+    def _dominance(self) -> Callable[[str | None], Dominance]:
+        return cache(lambda unit: Dominance(self.population, self._cohort_of(PHASE, unit)))
+
+    def _entry_time(self, metric: Metric | Ratio) -> Span:
+        """Return the time of the phase in which a unit must have entered to have a value of a metric by now."""
+        population = self.population
+        spans = population.history.during([population.phase], population.candidates[self.candidate]) or [ALWAYS]
+        known_until = min(population.horizon.complete_until(part) for part in metric.parts)
+        return Span(spans[0].since, min(spans[-1].until, known_until - metric.window_us))
 
     def _with_recent_traffic(self, seen: MetricSeen, metric: Metric | Ratio) -> MetricSeen:
         recent, segments = {}, []
@@ -140,7 +154,8 @@ class TrialReader:
         values = cohort.measure(metric, so_far=self.population.is_provisional).values
         incidents = (np.logical_or.reduce([group[mark] for mark in INCIDENTS.values()]) for group in cohort.groups)
         clean = (replace(own, is_due=own.is_due & ~marked) for own, marked in zip(values, incidents, strict=True))
-        return Sampler(cohort, Both(*clean), metric.quantile).pair()
+        sampler = Sampler(cohort, Both(*clean), metric.quantile)
+        return replace(sampler, undiluted=undiluted_quantiles(sampler, metric)).pair()
 
 
 def units_per_day(group: Group, entered: Span) -> float:
@@ -168,20 +183,6 @@ def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:
         until = span.since + span.length * number // points
         yield Point(to_datetime(until), sampler.pair([group.rows_in(Span(0, until)) for group in groups]))
     yield Point(to_datetime(span.until), overall)
-
-
-def _days_with_values(sampler: Sampler) -> float:
-    """Return for how many days of entry a metric is known. A day without any such unit does not count."""
-    hours: list[Integers] = []
-    for group, weights, values in zip(sampler.cohort.groups, sampler.cohort.weights, sampler.values, strict=True):
-        entered = group.entered_at[values.is_due & (weights > 0)] // HOUR
-        hours.append(entered[is_first(entered)])
-
-    steps = np.diff(np.unique(np.concatenate(hours)))
-    if not len(steps):
-        return 0.0
-    usual = min(float(np.median(steps)), 24)
-    return float(np.where(steps <= 24, steps, usual).sum() + usual) / 24  # noqa: PLR2004 - hours of a day
 
 
 def _arrivals(others: Cohort, assigned: Cohort) -> float | None:

@@ -6,13 +6,13 @@ from typing import NamedTuple
 from contracts.aggregates import traits
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
 from readout.assessment import Assessment
-from readout.format import amount, plain
+from readout.comparison import values_needed
+from readout.format import amount
+from readout.objections import Objection
 from readout.observed import Sample, SignalSeen
 from readout.proofs.hidden_harm import find_hidden_harm
-from readout.proofs.proof import Objection, Proof, share_metric
-from readout.result import HarmRow
+from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_reaches, quantile_reach
-from readout.verdicts import values_needed
 
 
 class _Threshold(NamedTuple):
@@ -29,7 +29,7 @@ class _Threshold(NamedTuple):
 def prove_control(assessment: Assessment) -> Proof:
     objections = [
         *_signal_objections(assessment),
-        *map(Objection.of_harm, _threshold_harms(assessment)),
+        *_threshold_objections(assessment),
         *find_hidden_harm(assessment),
     ]
     return Proof("control", _figure(assessment), objections)
@@ -41,11 +41,13 @@ def holds(signal: SignalSeen, variation: str) -> bool:
 
 
 def _figure(assessment: Assessment) -> str:
-    is_worse = any(assessment.rows[metric.name].verdict == "worse" for metric in assessment.deciding)
+    is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding)
     if is_worse or not assessment.is_comparable:
         return "No signal is open, and no threshold is exceeded."
 
-    segments = len({(row.attribute, row.value) for row in assessment.segments})
+    segments = len(
+        {(each.attribute, each.value) for seen in assessment.trial.metrics.values() for each in seen.segments}
+    )
     where = f"in {segments} segments or " if segments > 1 else ""
     when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
     return f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days{when}."
@@ -55,16 +57,15 @@ def _signal_objections(assessment: Assessment) -> Iterator[Objection]:
     name = assessment.names.candidate
     signals = [signal for signal in assessment.observed.signals if holds(signal, name)]
     if issues := [signal for signal in signals if signal.is_severe_issue]:
-        count = "A severe issue holds" if len(issues) == 1 else f"{len(issues)} severe issues hold"
-        text = f"{count} {name} until its route changes, or until: evidence signals ack {issues[0].id[:8]} --why TEXT"
-        yield Objection("rollback_rule", f"{text}.", breaks=True)
+        cause = "severe_issue" if len(issues) == 1 else "severe_issues"
+        yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], breaks=True)
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
-        yield Objection("rollback_rule", f"A rollback rule has fired for {name}.", breaks=True)
+        yield assessment.objection("rule_fired", breaks=True)
     if any(signal.severity != "severe" for signal in signals):
-        yield Objection("rollback_rule", "Telemetry is missing: see evidence signals.")
+        yield assessment.objection("telemetry")
 
 
-def _threshold_harms(assessment: Assessment) -> Iterator[HarmRow]:
+def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
     """Yield the rules whose threshold the candidate exceeds over the whole phase, beyond sampling error."""
     thresholds = {name: _threshold(assessment, rule) for name, rule in assessment.contract.rollback_rules.items()}
     level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
@@ -79,14 +80,20 @@ def _threshold_harms(assessment: Assessment) -> Iterator[HarmRow]:
             reach = quantile_reach(sample.ladder, errors)
 
         if threshold.above is not None and reach.value - reach.down > threshold.above:
-            limit = f"above the threshold of {amount(threshold.above, threshold.kind)}"
+            side, limit = "above", threshold.above
         elif threshold.below is not None and reach.value + reach.up < threshold.below:
-            limit = f"below the threshold of {amount(threshold.below, threshold.kind)}"
+            side, limit = "below", threshold.below
         else:
             continue
-        name = assessment.names.candidate
-        text = f"Over all units of {name}, {plain(threshold.name)} is {amount(reach.value, threshold.kind)}, {limit}."
-        yield HarmRow(kind="threshold", variation=name, metric=threshold.name, value=rule, text=text)
+        yield assessment.objection(
+            "threshold",
+            [threshold.name],
+            value=rule,
+            amount=amount(reach.value, threshold.kind),
+            side=side,
+            threshold=amount(limit, threshold.kind),
+            breaks=True,
+        )
 
 
 def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
@@ -102,7 +109,7 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
             if metric.per_call:  # rules judge each unit's mean, which the readout does not compute
                 return None
             # A value that still grows is too low so far.
-            may_be_low = assessment.rows[metric.name].is_provisional and traits(metric.aggregate).grows
+            may_be_low = assessment.observed.phase != "ab" and traits(metric.aggregate).grows
             sample = assessment.trial.metrics[metric.name].overall.candidate
             below = None if may_be_low else rule.below
             return _Threshold(metric.name, metric.kind, sample, values_needed(metric), rule.above, below)

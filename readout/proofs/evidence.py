@@ -1,50 +1,32 @@
 """Evidence: each deciding metric's source covers the units compared, and no material share of records is missing."""
 
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
-from typing import Final, NamedTuple
+from dataclasses import replace
+from datetime import timedelta
 
-from contracts.flags import Metric
-from readout.assessment import NIGHTLY, Assessment
+from contracts.flags import Metric, Ratio
+from readout.assessment import Assessment
 from readout.format import listed, moment, plain, share, shortlist
-from readout.observed import MetricSeen
-from readout.proofs.proof import Objection, Proof
-from readout.result import MetricRow, Rule
-
-_MATERIAL: Final = 0.1
-"""The share of records that may be missing in all variations alike."""
-
-_MOST_UNCOVERED: Final = 0.5
-
-_FEEDBACK: Final = 0.75
-"""If fewer of control's units have a value, the metric is feedback that only some give, or a judge's sample."""
-
-_NAMES: Final = "\0"
-"""Stands for the names of all metrics with the same fault."""
-
-
-class _Fault(NamedTuple):
-    rule: Rule
-    text: str
-    breaks: bool = False
+from readout.objections import Objection
+from readout.observed import Dominant, ordered
+from readout.proofs.proof import Proof
+from readout.rows import effect_row
+from readout.shortfalls import Shortfall
+from readout.thresholds import EXPECTED_SHARE, LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE
 
 
 def prove_evidence(assessment: Assessment) -> Proof:
     # Internal traffic shows whether every metric receives values.
-    is_internal = assessment.observed.phase == "internal"
-    rows = [row for row in assessment.rows.values() if is_internal or row.role != "other"]
+    metrics = ordered(assessment.contract) if assessment.observed.phase == "internal" else assessment.deciding
 
-    faults: dict[_Fault, list[str]] = {}
-    for row in rows:
-        seen = assessment.trial.metrics[row.name]
-        if fault := _unfit(assessment, row, seen) or _uncovered(row, seen):
-            faults.setdefault(fault, []).append(row.name)
+    by_sentence: dict[str, Objection] = {}  # metrics with the same fault share one
+    for metric in metrics:
+        if fault := _of_ruling(assessment, metric) or _of_coverage(assessment, metric):
+            shared = by_sentence.get(str(fault), fault)
+            by_sentence[str(fault)] = replace(shared, metrics=[*shared.metrics, metric.name])
 
-    objections = [*_missing_records(assessment)]
-    for fault, metrics in faults.items():
-        text = fault.text.replace(_NAMES, shortlist([*map(plain, metrics)]))
-        objections.append(Objection(fault.rule, text, fault.breaks, metrics))
-    return Proof("evidence", _figure(assessment, rows), objections)
+    objections = [*_missing_records(assessment), *by_sentence.values()]
+    return Proof("evidence", _figure(assessment, metrics), objections)
 
 
 def describe_gaps(assessment: Assessment) -> Iterator[str]:
@@ -52,8 +34,9 @@ def describe_gaps(assessment: Assessment) -> Iterator[str]:
     silent = [
         plain(metric.name)
         for metric in assessment.deciding
-        if isinstance(metric, Metric) and metric.reads == "outcome" and not assessment.rows[metric.name].problem
-        if all(sample.arm and not sample.read for sample in assessment.trial.metrics[metric.name].overall)
+        for seen in [assessment.trial.metrics[metric.name]]
+        if isinstance(metric, Metric) and metric.reads == "outcome" and not seen.coverage.problem
+        if all(sample.arm and not sample.read for sample in seen.overall)
     ]
     if silent:
         yield f"No event has come for {shortlist(silent)}, which counts as 0. If some were due, check the event's name."
@@ -66,108 +49,129 @@ def describe_gaps(assessment: Assessment) -> Iterator[str]:
         yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
 
 
-def _figure(assessment: Assessment, rows: Sequence[MetricRow]) -> str:
-    covered = min((1 - _uncovered_share(row) for row in rows), default=1)
-    refused = sum(assessment.refused)
+def describe_dominants(assessment: Assessment) -> Iterator[str]:
+    """Name the units and customers that change a verdict, where that is no objection."""
+    for metric in ordered(assessment.contract):
+        dominant = assessment.judgements[metric.name].ruling.dominant
+        if dominant and not (metric in assessment.deciding and _of_ruling(assessment, metric)):
+            yield str(replace(_of_dominant(assessment, metric, dominant), metrics=[metric.name]))
+
+
+def _figure(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
+    covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
+    refused = sum(assessment.refused) + assessment.observed.losses.unassigned
     least = "" if covered == 1 else "at least "
-    records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are")
-    return f"Each metric's source covers {least}{share(covered)} of the units; {records} missing."
+    records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are") + " missing"
+    if assessment.observed.imported is not None:
+        records = {0: "no row was", 1: "1 row was"}.get(refused, f"{refused:,} rows were") + " skipped"
+    return f"Each metric's source covers {least}{share(covered)} of the units; {records}."
 
 
 def _missing_records(assessment: Assessment) -> Iterator[Objection]:
-    observed = assessment.observed
-    if observed.losses.unaccounted:
-        text = "Records are missing from the account, so the figures may be wrong: run evidence verify."
-        yield Objection("accounted", text, breaks=True)
+    observed, losses = assessment.observed, assessment.observed.losses
+    if losses.unaccounted:
+        yield assessment.objection("unaccounted", breaks=True)
 
-    refused = assessment.refused
-    units = [observed.units[name] for name in assessment.names]
-    counts = listed(f"{count:,} of {name}" for name, count in zip(assessment.names, refused, strict=True))
+    refused = [f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.refused, strict=True)]
+    counts = listed([*refused, f"{losses.unassigned:,} without a variation"] if losses.unassigned else refused)
+    units = sum(observed.units[name] for name in assessment.names)
+    kind = "refusals" if observed.imported is None else "skips"
     if assessment.has_unequal_refusals:
-        text = f"The variations differ in refused records, {counts}: see evidence dlq ls."
-        yield Objection("refused", text, breaks=True)
-    elif sum(refused) > _MATERIAL * sum(units):
-        yield Objection("refused", f"Many records were refused, {counts}: see evidence dlq ls, and replay them.")
+        yield assessment.objection(f"unequal_{kind}", counts=counts, breaks=True)
+    elif sum(assessment.refused) + losses.unassigned > LOST_SHARE * units:
+        yield assessment.objection(f"many_{kind}", counts=counts)
 
-    if observed.losses.expired > _MATERIAL:
-        yield Objection("gap", f"Records of {share(observed.losses.expired)} of the time were lost: see the view gaps.")
-
-
-def _unfit(assessment: Assessment, row: MetricRow, seen: MetricSeen) -> _Fault | None:
-    """Return what is wrong with the values of a metric that cannot be compared."""
-    names = assessment.names
-    if row.verdict != "unfit":
-        return None
-    if row.stopped_at:
-        text = f"No unit has had a value for {_NAMES} since {moment(row.stopped_at)} UTC: was the field renamed?"
-    elif row.value is None and row.control_value is None:
-        text = f"No outcome has a value for {_NAMES}: is the event or the field misspelt? See evidence doctor."
-    elif row.kind == "proportion" and {row.value, row.control_value} <= {1, None} and seen.overall.control.arm:
-        lacking = share(1 - min(row.known, row.control_known))
-        text = (
-            f"Every value for {_NAMES} is yes, and {lacking} of the units have none: does the service leave out false? "
-            "Then add missing: 0 to the metric."
-        )
-    elif row.known == row.control_known == 1:
-        silent = names.control if seen.overall.candidate.read else names.candidate
-        text = f"No event for {_NAMES} has come from {silent}, though others have some: is it still published?"
-    elif row.known > 0 and 0 < row.control_known < _FEEDBACK:
-        text = (
-            f"{share(row.known)} of {names.candidate}'s units have a value for {_NAMES}, and "
-            f"{share(row.control_known)} of {names.control}'s, so these units may not be comparable. Count over all "
-            "units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge sample all "
-            "variations at one rate."
-        )
-        return _Fault("unfit", text)
-    else:
-        text = _unequal_losses(assessment, row)
-    return _Fault("unfit", text, breaks=True)
+    if losses.expired > LOST_SHARE:
+        yield assessment.objection("gap", share=losses.expired)
+    for text in observed.imported.unused_columns if observed.imported else ():
+        yield assessment.objection("unused_column", text=text)
 
 
-def _unequal_losses(assessment: Assessment, row: MetricRow) -> str:
-    observed, names = assessment.observed, assessment.names
-    lacks = {names.control: 1 - row.control_known, names.candidate: 1 - row.known}
-    worst, other = sorted(lacks, key=lambda name: -lacks[name])
-    units = max(observed.units[worst], 1)
-    unanswered = sum(observed.marks.get(mark, {}).get(worst, 0) for mark in ("failed", "cancelled")) / units
-
-    cause = "was the field renamed?"
-    if unanswered > lacks[worst] / 2:
-        cause = f"{share(unanswered)} had a call that failed or was cancelled."
-    elif observed.losses.refused.get(worst, 0) / units > lacks[worst] / 2:
-        cause = "their records were refused."
-    most, least = share(lacks[worst]), share(lacks[other])
-    return f"{most} of {worst}'s units have no value for {_NAMES}, {least} of {other}'s: {cause}"
-
-
-def _uncovered(row: MetricRow, seen: MetricSeen) -> _Fault | None:
-    """Return for which units a metric's source has not delivered, if they are too many."""
-    coverage = seen.coverage
-    if coverage.problem:
-        return _Fault("coverage", f"No figures for {_NAMES}: {coverage.problem}.")
-
-    if row.value is None:
-        return _Fault("coverage", f"No unit of {row.variation} has a value for {_NAMES} yet.")
-    if not coverage.gaps:
-        return None
-
-    since, until = coverage.gaps[-1]
-    delay = NIGHTLY + timedelta(seconds=row.window if row.is_provisional else 0)
-    if coverage.has_tail and until - since > delay:
-        return _Fault("coverage", _describe_tail(since, coverage.stray_id))
-    if _uncovered_share(row) > _MOST_UNCOVERED and not row.is_provisional:
-        return _Fault(
-            "coverage", f"The source of {_NAMES} covers only {share(1 - _uncovered_share(row))} of the units."
-        )
+def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:
+    """Return the objection for the cause of a metric's verdict, if that is a fault of its values."""
+    ruling, comparison, _ = assessment.judgements[metric.name]
+    coverage = assessment.trial.metrics[metric.name].coverage
+    match ruling.ground:
+        case "unusable_source":
+            return assessment.objection("unusable_source", problem=coverage.problem)
+        case "lost_field":
+            return assessment.objection("lost_field", since=coverage.gaps[-1][0], breaks=True)
+        case "no_values":
+            return assessment.objection("no_values", breaks=True)
+        case "only_yes":
+            known = min(sample.known for sample in comparison.pair if sample.arm)
+            return assessment.objection("only_yes", share=1 - known, breaks=True)
+        case "shortfall" if ruling.shortfall:
+            return _of_shortfall(assessment, metric, ruling.shortfall)
+        case "stopped_source" if stop := coverage.stop:
+            other, name = assessment.names if stop.is_of_candidate else assessment.names[::-1]
+            return assessment.objection(
+                "stopped_source", variation=name, other=other, since=stop.since, breaks=stop.is_of_candidate
+            )
+        case "dominant" if ruling.dominant and ruling.verdict == "open" and assessment.observed.phase == "ab":
+            return _of_dominant(assessment, metric, ruling.dominant)
     return None
 
 
-def _describe_tail(since: datetime, stray_id: str | None) -> str:
-    whose = f"{_NAMES} of units from {moment(since)} UTC on"
-    if stray_id is None:
-        return f"Nothing has come for {whose}."
-    return f"No row joins for {whose}, though rows have come; one has the ID {stray_id!r}."
+def _of_shortfall(assessment: Assessment, metric: Metric | Ratio, shortfall: Shortfall) -> Objection:
+    """Return the objection to what one variation lacks. It pauses the release only if that is the candidate."""
+    observed = assessment.observed
+    control, candidate = assessment.judgements[metric.name].comparison.pair
+    if shortfall.lack == "values" and candidate.known > 0 and 0 < control.known < EXPECTED_SHARE:
+        return assessment.objection("unequal_feedback", share=candidate.known, control_share=control.known)
+
+    other, name = assessment.names if shortfall.is_of_candidate else assessment.names[::-1]
+    has, other_has = shortfall.shares
+    units = max(observed.units[name], 1)
+    failed = sum(observed.marks.get(mark, {}).get(name, 0) for mark in ("failed", "cancelled")) / units
+
+    cause = f"lacks_{shortfall.lack}"
+    if shortfall.lack == "values" and failed > (1 - has) / 2:
+        cause = "lacks_answers"
+    elif shortfall.lack == "values" and observed.losses.refused.get(name, 0) / units > (1 - has) / 2:
+        cause = "lacks_records"
+    return assessment.objection(
+        cause,
+        variation=name,
+        other=other,
+        has=has,
+        other_has=other_has,
+        lacks=1 - has,
+        other_lacks=1 - other_has,
+        failed=failed,
+        breaks=shortfall.is_of_candidate,
+    )
 
 
-def _uncovered_share(row: MetricRow) -> float:
-    return row.uncovered_units / max(row.uncovered_units + row.units + row.control_units, 1)
+def _of_dominant(assessment: Assessment, metric: Metric | Ratio, dominant: Dominant) -> Objection:
+    without = assessment.judge_part(metric, dominant.others, assessment.standard(metric).level)
+    row = effect_row(metric, assessment.names.candidate, without)
+    whole = f"a variation's {dominant.whole}"
+    return assessment.objection("dominant", dominant=dominant, share=dominant.share, whole=whole, row=row)
+
+
+def _of_coverage(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:
+    """Return for which units a metric's source has not delivered, if they are too many."""
+    seen = assessment.trial.metrics[metric.name]
+    if seen.overall.candidate.arm is None:
+        return assessment.objection("no_value_yet")
+    if not seen.coverage.gaps:
+        return None
+
+    since, until = seen.coverage.gaps[-1]
+    is_provisional = assessment.observed.phase != "ab"
+    delay = SOURCE_DELAY + timedelta(microseconds=metric.window_us if is_provisional else 0)
+    if seen.coverage.has_tail and until - since > delay:
+        stray_id = seen.coverage.stray_id
+        return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
+
+    uncovered = _uncovered_share(assessment, metric)
+    if uncovered > UNCOVERED_SHARE and not is_provisional:
+        return assessment.objection("uncovered", share=1 - uncovered)
+    return None
+
+
+def _uncovered_share(assessment: Assessment, metric: Metric | Ratio) -> float:
+    uncovered = assessment.trial.metrics[metric.name].coverage.uncovered_units
+    covered = sum(sample.units for sample in assessment.judgements[metric.name].comparison.pair)
+    return uncovered / max(uncovered + covered, 1)

@@ -5,122 +5,111 @@ from typing import Final
 
 from contracts.margins import Margin
 from readout.assessment import Assessment
-from readout.format import amount, plain, share
-from readout.observed import MANY, Pair, Sample
-from readout.proofs.proof import Objection, Proof, share_metric
-from readout.result import Rule
+from readout.comparison import Standard, compare, has_margin
+from readout.format import amount, share
+from readout.objections import Objection
+from readout.observed import Sample
+from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_reaches
-from readout.verdicts import TOLERATED, Standard, compare, contrast_needed
+from readout.thresholds import DEAD_ROUTE_SHARE, FAILURE_GAP, LEAST_CONTRAST, MANY, OUTAGE_SHARE, OWN_ROUTE_SHARE
 
-UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(TOLERATED, is_relative=False))
-
-_MOSTLY: Final = 0.5
-_HARDLY: Final = 0.05
-_MOST_UNANSWERED: Final = 0.1
-"""The share of calls that may fail where there is nothing to compare with."""
+UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(FAILURE_GAP, is_relative=False))
 
 
 def prove_execution(assessment: Assessment) -> Proof:
-    calls = assessment.trial.calls
-    figure = f"{share(calls.own_route)} of {assessment.names.candidate}'s calls ran its route"
-    if calls.unanswered.overall.candidate.arm:
-        figure += f"; {_unanswered(assessment, calls.unanswered.overall)}"
-
     objections = [*_outage_objections(assessment), *_failure_objections(assessment), *_route_objections(assessment)]
-    return Proof("execution", f"{figure}.", objections or [*_dilution_objections(assessment)])
+    return Proof("execution", _figure(assessment), objections or [*_dilution_objections(assessment)])
+
+
+def _figure(assessment: Assessment) -> str:
+    calls, names = assessment.trial.calls, assessment.names
+    control, candidate = calls.unanswered.overall
+    figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
+    if calls.unreported == 1:
+        figure = f"The route is unchecked, since {names.candidate}'s exposures do not say what ran"
+    elif calls.unreported:
+        figure += f", unchecked for the {share(calls.unreported)} that do not say what ran"
+
+    # Whoever does not say what ran may not report failures either, and then 0% would be a guess.
+    if candidate.arm and (calls.unreported < 1 or _value(candidate) or _value(control)):
+        figure += f"; {amount(_value(candidate), 'proportion')} failed or were cancelled"
+        figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.arm else ""
+    return f"{figure}."
 
 
 def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
     """Yield the faults of the candidate's last day. Comparisons miss them once control has few units or none."""
-    calls, names = assessment.trial.calls, assessment.names
+    calls = assessment.trial.calls
     if not assessment.is_comparable:
         return
 
-    def broken(rule: Rule, sample: Sample, what: str) -> Objection:
-        text = f"In its last day of traffic, {share(_value(sample))} of {names.candidate}'s calls {what}."
-        return Objection(rule, text, breaks=True)
-
     usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
-    if _at_least(assessment, calls.latest_unanswered.candidate) > usual + _MOST_UNANSWERED:
-        yield broken("failures", calls.latest_unanswered.candidate, "failed or were cancelled")
-    if calls.own_route >= _MOSTLY and _falls_back_lately(assessment):
-        yield broken("route", calls.latest_fallbacks, "used a fallback")
+    if _at_least(assessment, calls.latest_unanswered.candidate) > usual + OUTAGE_SHARE:
+        yield assessment.objection("outage", share=_value(calls.latest_unanswered.candidate), breaks=True)
+    if calls.own_route >= OWN_ROUTE_SHARE and _falls_back_lately(assessment):
+        yield assessment.objection("falls_back", share=_value(calls.latest_fallbacks), breaks=True)
 
 
 def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
-    pair = assessment.trial.calls.unanswered.overall
-    text = f"Of {assessment.names.candidate}'s calls, {_unanswered(assessment, pair)}."
-    if not assessment.is_comparable:
-        if _value(pair.candidate) > _MOST_UNANSWERED:
-            yield Objection("failures", text)
-        return
+    """Yield at most one objection. The failures of one customer or bot in control excuse none of the candidate's."""
+    seen = assessment.trial.calls.unanswered
+    for dominant, pair in [(None, seen.overall), *((dominant, dominant.others) for dominant in seen.dominants)]:
+        control, candidate = map(_value, pair)
+        if assessment.is_comparable:
+            is_worse = compare(pair, UNANSWERED, Standard(assessment.budget.calls())).finding == "worse"
+            is_suspect = candidate - control > FAILURE_GAP
+        else:
+            is_worse = False
+            is_suspect = candidate > OUTAGE_SHARE
 
-    if compare(pair, UNANSWERED, Standard(assessment.budget.calls())).verdict == "worse":
-        yield Objection("failures", text, breaks=True)
-    elif _value(pair.candidate) - _value(pair.control) > TOLERATED:
-        yield Objection("failures", text)
+        if is_worse or is_suspect:
+            cause = "fails" if not pair.control.arm else "fails_more_without" if dominant else "fails_more"
+            yield assessment.objection(
+                cause, share=candidate, control_share=control, dominant=dominant, breaks=is_worse
+            )
+            return
 
 
 def _route_objections(assessment: Assessment) -> Iterator[Objection]:
     calls, names = assessment.trial.calls, assessment.names
     fallbacks = _value(calls.rates.get("fallback"))
+    instead = max(fallbacks, calls.control_route)
     drifted = assessment.observed.marks.get("route_drift", {}).get(names.control, 0)
     control_drift = drifted / max(assessment.observed.units[names.control], 1)
 
     if not assessment.trial.units.candidate:
-        yield Objection("route", f"No exposure of {names.candidate} has come.")
-    elif calls.own_route < _MOSTLY and max(fallbacks, calls.control_route) > _MOSTLY / 2:
-        instead = "used a fallback" if fallbacks >= calls.control_route else f"ran that of {names.control}"
-        yield Objection(
-            "route",
-            f"Only {share(calls.own_route)} of {names.candidate}'s calls ran its route; "
-            f"{share(max(fallbacks, calls.control_route))} {instead}.",
-            breaks=calls.own_route < _HARDLY and assessment.trial.units.candidate >= MANY,
+        yield assessment.objection("no_exposure")
+    elif calls.own_route < OWN_ROUTE_SHARE and instead > OWN_ROUTE_SHARE / 2:
+        yield assessment.objection(
+            "mostly_fallbacks" if fallbacks >= calls.control_route else "mostly_control",
+            own=calls.own_route,
+            share=instead,
+            breaks=calls.own_route < DEAD_ROUTE_SHARE and assessment.trial.units.candidate >= MANY,
         )
-    elif calls.own_route < _MOSTLY:
-        yield _other_route(names.candidate, 1 - calls.own_route)
-    elif control_drift > _MOSTLY:
-        yield _other_route(names.control, control_drift)
-    elif calls.own_route_lately < _MOSTLY and not _falls_back_lately(assessment):
-        yield Objection(
-            "route",
-            f"In the last day, only {share(calls.own_route_lately)} of {names.candidate}'s calls ran its route. Look "
-            "for fallbacks; if the route was replaced, name the new one in the flag file.",
-        )
-
-
-def _other_route(variation: str, units: float) -> Objection:
-    return Objection(
-        "route",
-        f"{share(units)} of {variation}'s units ran another route than the flag file names. If only the names differ, "
-        "correct them in the flag file; see evidence doctor.",
-    )
+    elif calls.own_route < OWN_ROUTE_SHARE:
+        yield assessment.objection("other_route", variation=names.candidate, share=1 - calls.own_route)
+    elif control_drift > 1 - OWN_ROUTE_SHARE:
+        yield assessment.objection("other_route", variation=names.control, share=control_drift)
+    elif calls.own_route_lately < OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
+        yield assessment.objection("other_route_lately", own=calls.own_route_lately)
 
 
 def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:
     """Yield the metrics that must be shown to be no worse, and cannot be, because the variations ran too much alike."""
-    for metric in assessment.deciding if assessment.is_comparable else ():
-        row = assessment.rows[metric.name]
-        needs_margin = metric.role == "guardrail" or metric.margin is not None
-        if needs_margin and row.verdict == "open" and row.contrast < contrast_needed(metric):
-            cause = f"each {metric.unit} meets both variations" if metric.unit else "of fallbacks or crossover"
-            yield Objection(
-                "dilution",
-                f"Non-inferiority on {plain(metric.name)} cannot be shown because {cause}: the contrast between the "
-                f"routes that ran is {share(max(row.contrast, 0))}, and it needs {share(contrast_needed(metric))}.",
-                metrics=[metric.name],
+    for metric in filter(has_margin, assessment.deciding):
+        if assessment.judgements[metric.name].ruling.ground == "diluted":
+            yield assessment.objection(
+                "diluted_by_units" if metric.unit else "diluted_by_calls",
+                [metric.name],
+                unit=metric.unit,
+                contrast=max(assessment.trial.metrics[metric.name].contrast, 0),
+                needed=LEAST_CONTRAST,
             )
-
-
-def _unanswered(assessment: Assessment, pair: Pair) -> str:
-    candidate, control = (amount(_value(sample), "proportion") for sample in reversed(pair))
-    against = f", against {control} in {assessment.names.control}" if pair.control.arm else ""
-    return f"{candidate} failed or were cancelled{against}"
 
 
 def _falls_back_lately(assessment: Assessment) -> bool:
     """Return whether most calls of the candidate's last day are shown to have used a fallback."""
-    return _at_least(assessment, assessment.trial.calls.latest_fallbacks) > _MOSTLY
+    return _at_least(assessment, assessment.trial.calls.latest_fallbacks) > 1 - OWN_ROUTE_SHARE
 
 
 def _at_least(assessment: Assessment, sample: Sample) -> float:

@@ -1,17 +1,26 @@
 """Finds harm that the first windows of all units hide: in a segment, in recent traffic, or in a segment of that."""
 
 from collections.abc import Iterator, Sequence
-
-from msgspec import structs
+from typing import NamedTuple
 
 from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
-from readout.format import change, plain
-from readout.observed import RECENT_SEGMENTS, MetricSeen
+from readout.comparison import Standard, looks_worse
+from readout.objections import Objection
+from readout.observed import RECENT_SEGMENTS, MetricSeen, Segment
 from readout.proofs.execution import UNANSWERED
-from readout.proofs.proof import Objection
-from readout.result import GOOD, EffectRow, HarmRow, SegmentRow
-from readout.verdicts import Standard, looks_worse
+from readout.result import GOOD, HarmRow
+from readout.rows import effect_row
+from readout.statistics import Level
+from readout.verdicts import Judgement, judge
+
+
+class _Part(NamedTuple):
+    """A segment with its judgement, over the whole test or in recent days."""
+
+    segment: Segment
+    judgement: Judgement
+    days: str | None
 
 
 def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
@@ -19,86 +28,106 @@ def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
     if assessment.observed.phase == "internal":
         return
 
-    trial = assessment.trial
     recent = [
         objection
         for metric in assessment.deciding
-        for objection in _in_recent_traffic(assessment, metric, trial.metrics[metric.name])
+        if assessment.verdict(metric) != "worse"
+        for objection in _in_recent_traffic(assessment, metric, assessment.trial.metrics[metric.name])
     ]
     for metric in assessment.deciding:
-        is_worse = assessment.rows[metric.name].verdict == "worse"
-        is_worse_lately = is_worse or any(metric.name in objection.metrics for objection in recent)
-        in_test = _harmed(assessment.segments, metric, is_worse_overall=is_worse)
-        lately = _harmed(assessment.recent_segments, metric, is_worse_overall=is_worse_lately)
-        if not is_worse:
-            in_test += _doubtful(assessment.segments_in_one_look, metric)
-        if not is_worse_lately:
-            lately += _doubtful(assessment.recent_segments, metric)
-
-        # One objection per segment: harm before doubt, and the whole test before its last days.
-        candidates = [*((row, None) for row in in_test), *((row, RECENT_SEGMENTS) for row in lately)]
-        objections: dict[tuple[str, str], Objection] = {}
-        for row, days in sorted(candidates, key=lambda candidate: candidate[0].verdict != "worse"):
-            objections.setdefault((row.attribute, row.value), _of_segment(row, days))
-        yield from objections.values()
-
+        yield from _in_segments(assessment, metric, is_worse_lately=any(metric.name in each.metrics for each in recent))
     yield from recent
-    yield from _in_recent_traffic(assessment, UNANSWERED, trial.calls.unanswered)
+
+    unanswered = assessment.trial.calls.unanswered
+    if judge(UNANSWERED, MetricSeen(unanswered.overall), _recent_standard(assessment)).ruling.verdict != "worse":
+        yield from _in_recent_traffic(assessment, UNANSWERED, unanswered)
 
 
-def _harmed(segments: Sequence[SegmentRow], metric: Metric | Ratio, *, is_worse_overall: bool) -> list[SegmentRow]:
+def harm_row(objection: Objection) -> HarmRow | None:
+    """Return the row for harm in a segment, in recent traffic or beyond a threshold; None for other objections."""
+    match objection.cause:
+        case "segment" | "recent" | "threshold" as kind:
+            figures = objection.figures
+            return HarmRow(
+                kind=kind,
+                variation=figures["candidate"],
+                metric=objection.metrics[0],
+                attribute=figures.get("attribute"),
+                value=figures["value"],
+                text=str(objection),
+            )
+        case _:
+            return None
+
+
+def _in_segments(assessment: Assessment, metric: Metric | Ratio, *, is_worse_lately: bool) -> Iterator[Objection]:
+    """Yield one objection per segment: harm before doubt, and the whole test before its last days."""
+    seen, budget = assessment.trial.metrics[metric.name], assessment.budget
+    is_worse = assessment.verdict(metric) == "worse"
+    is_worse_lately |= is_worse
+
+    def judged(segments: Sequence[Segment], level: Level, days: str | None = None) -> list[_Part]:
+        return [_Part(segment, assessment.judge_part(metric, segment.pair, level), days) for segment in segments]
+
+    recent_level = budget.recent(sum(len(each.recent_segments) for each in assessment.trial.metrics.values()))
+    lately = judged(seen.recent_segments, recent_level, RECENT_SEGMENTS)
+    harmed = _harmed(judged(seen.segments, budget.segments(assessment.segment_count)), is_worse_overall=is_worse)
+    harmed += _harmed(lately, is_worse_overall=is_worse_lately)
+
+    suspects = [] if is_worse else judged(seen.segments, budget.segments_in_one_look(assessment.segment_count))
+    suspects += [] if is_worse_lately else lately
+    doubtful = [part for part in suspects if _is_doubtful(part.judgement, metric)]
+
+    named = set()
+    for cause, parts in (("segment", harmed), ("doubtful_segment", doubtful)):
+        for segment, judgement, days in parts:
+            if (segment.attribute, segment.value) not in named:
+                named.add((segment.attribute, segment.value))
+                yield assessment.objection(
+                    cause,
+                    [metric.name],
+                    attribute=segment.attribute,
+                    value=segment.value,
+                    when=f" in the {days}" if days else "",
+                    row=effect_row(metric, assessment.names.candidate, judgement),
+                    breaks=cause == "segment",
+                )
+
+
+def _harmed(parts: Sequence[_Part], *, is_worse_overall: bool) -> list[_Part]:
     """Return the segments in which a metric is worse.
 
     If it is worse for all units together, a segment is to blame only if the largest other one of its attribute is fine.
     """
-    rows = [row for row in segments if row.name == metric.name]
-    if not is_worse_overall:
-        return [row for row in rows if row.verdict == "worse"]
 
     def is_confined(attribute: str) -> bool:
-        others = [row for row in rows if row.attribute == attribute and row.verdict != "worse"]
-        return bool(others) and others[0].verdict in GOOD
+        verdicts = (part.judgement.ruling.verdict for part in parts if part.segment.attribute == attribute)
+        return next((verdict for verdict in verdicts if verdict != "worse"), None) in GOOD
 
-    return [row for row in rows if row.verdict == "worse" and is_confined(row.attribute)]
-
-
-def _doubtful(segments: Sequence[SegmentRow], metric: Metric | Ratio) -> list[SegmentRow]:
-    """Return the segments in which a metric is probably worse, with an open verdict."""
-    rows = (row for row in segments if row.name == metric.name and row.verdict in {"open", "worse"})
-    return [structs.replace(row, verdict="open") for row in rows if looks_worse(row, metric)]
-
-
-def _of_segment(row: SegmentRow, days: str | None) -> Objection:
-    when = f" in the {days}" if days else ""
-    text = f"Worse on {plain(row.name)} for {row.attribute} {row.value}{when} ({change(row)})"
-    harm = HarmRow(
-        kind="segment", variation=row.variation, metric=row.name, attribute=row.attribute, value=row.value, text=text
-    )
-    return _object_to(harm, row, advice=" If you exclude this segment, the others keep their result.")
+    worse = [part for part in parts if part.judgement.ruling.verdict == "worse"]
+    return [part for part in worse if not is_worse_overall or is_confined(part.segment.attribute)]
 
 
 def _in_recent_traffic(assessment: Assessment, metric: Metric | Ratio, seen: MetricSeen) -> Iterator[Objection]:
-    """Yield at most one objection, for the shortest time that shows harm; none if the whole test shows it."""
-    standard = Standard(assessment.budget.recent(len(assessment.deciding) + 1))
-    overall = assessment.rows.get(metric.name) or assessment.effect_row(metric, seen.overall, standard)
-    if overall.verdict == "worse" or seen.coverage.problem:
+    """Yield at most one objection, for the shortest time that shows harm."""
+    if seen.coverage.problem or assessment.circumstances_of_parts.is_guessed:
         return
 
-    rows = {days: assessment.effect_row(metric, pair, standard) for days, pair in seen.recent.items()}
-    worse = [days for days, row in rows.items() if row.verdict == "worse"]
-    doubtful = [days for days, row in rows.items() if _is_doubtful(row, metric)]
+    standard = _recent_standard(assessment)
+    judgements = {days: judge(metric, MetricSeen(pair), standard) for days, pair in seen.recent.items()}
+    worse = [days for days, judgement in judgements.items() if judgement.ruling.verdict == "worse"]
+    doubtful = [days for days, judgement in judgements.items() if _is_doubtful(judgement, metric)]
     if days := next(iter(worse or doubtful), None):
-        text = f"Worse on {plain(metric.name)} in the traffic of the {days} ({change(rows[days])})"
-        name = assessment.names.candidate
-        yield _object_to(HarmRow(kind="recent", variation=name, metric=metric.name, value=days, text=text), rows[days])
+        row = effect_row(metric, assessment.names.candidate, judgements[days])
+        cause = "recent" if worse else "doubtful_recent"
+        yield assessment.objection(cause, [metric.name], value=days, row=row, breaks=bool(worse))
 
 
-def _is_doubtful(row: EffectRow, metric: Metric | Ratio) -> bool:
-    """Return whether harm is shown, and only its size is not. That is no reason to pause, but none to expand either."""
-    return row.verdict == "open" and looks_worse(row, metric)
+def _recent_standard(assessment: Assessment) -> Standard:
+    return Standard(assessment.budget.recent(len(assessment.deciding) + 1))  # and one for failed calls
 
 
-def _object_to(harm: HarmRow, row: EffectRow, advice: str = "") -> Objection:
-    if row.verdict == "worse":
-        return Objection.of_harm(structs.replace(harm, text=f"{harm.text}."))
-    return Objection(harm.kind, f"{harm.text}, probably by more than the margin.{advice}", metrics=[harm.metric])
+def _is_doubtful(judgement: Judgement, metric: Metric | Ratio) -> bool:
+    """Return whether harm is likely to be beyond the margin. That is no reason to pause, but none to expand either."""
+    verdict, ground, *_ = judgement.ruling
+    return verdict in {"open", "worse"} and ground != "guessed" and looks_worse(judgement.comparison, metric)

@@ -2,27 +2,11 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Self
 
 from contracts.flags import Metric
 from contracts.margins import Margin
-from readout.result import HarmRow, ProofName, ProofStatus, Rule
-
-
-@dataclass(frozen=True, slots=True)
-class Objection:
-    """Why a proof is not shown."""
-
-    rule: Rule
-    text: str
-    breaks: bool = False
-    """Whether waiting cannot help."""
-    metrics: Sequence[str] = ()
-    harm: HarmRow | None = None
-
-    @classmethod
-    def of_harm(cls, harm: HarmRow) -> Self:
-        return cls(harm.kind, harm.text, breaks=True, metrics=[harm.metric], harm=harm)
+from readout.objections import Objection
+from readout.result import ProofName, ProofStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +27,7 @@ class Proof:
     @property
     def text(self) -> str:
         worst_first = sorted(self.objections, key=lambda objection: not objection.breaks)
-        return " ".join(objection.text for objection in worst_first[:2]) or self.figure
+        return " ".join(map(str, worst_first[:2])) or self.figure
 
 
 def share_metric(name: str, margin: Margin | None = None) -> Metric:

@@ -12,12 +12,12 @@ import pyarrow as pa
 from contracts.aggregates import traits
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Metric, Ratio
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, Integers
 from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.horizon import Horizon
 from sinks.population.periods import Minutes, Period, find_periods
-from sinks.population.silences import find_silences, find_stops
+from sinks.population.silences import find_own_silences, find_silences, find_stops
 from sinks.population.threads import map_in_threads
 from sinks.population.traffic import ALWAYS, Span
 
@@ -50,6 +50,8 @@ class Values:
     """The single values of a metric that compares calls, if a quantile or a view needs them."""
     lacking: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field; NaN without events. None if that does not matter."""
+    unanswered: Integers | None = None
+    """How many of the unit's calls failed or were cancelled."""
 
     @property
     def means(self) -> Floats:
@@ -67,6 +69,8 @@ class Measurement:
     uncovered_units: int = 0
     pending_units: int = 0
     """Units whose window has not ended yet."""
+    stopped_since: Both[int | None] = Both(None, None)  # noqa: RUF009 - immutable
+    """From which entry time on a variation has had no rows, while the other has."""
 
 
 @dataclass(frozen=True)
@@ -125,7 +129,12 @@ class Cohort:
         if isinstance(metric, Ratio):
             numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
             worse = max(numerator, denominator, key=lambda part: (part.uncovered_units, part.pending_units))
-            return replace(worse, values=Both(*map(_divide, numerator.values, denominator.values)))
+            stopped_since = Both(
+                *(one or other for one, other in zip(numerator.stopped_since, denominator.stopped_since, strict=True))
+            )
+            return replace(
+                worse, values=Both(*map(_divide, numerator.values, denominator.values)), stopped_since=stopped_since
+            )
 
         duration = _time_to_settle(metric) if so_far else metric.window_us
         left_out = [Span(0, self.horizon.known_since(metric, self.history))]
@@ -143,13 +152,13 @@ class Cohort:
         measured = self.map(measure_group, self.groups, self.weights)
         values = Both(*(own for own, _ in measured))
         pending_units = sum(pending for _, pending in measured)
-        uncovered = self._find_uncovered(metric, values)
+        uncovered, stopped_since = self._find_uncovered(metric, values)
         uncovered_units = 0
         for group, own, weights in zip(self.groups, values, self.weights, strict=True):
             for rows in map(group.rows_in, uncovered):
                 uncovered_units += int(np.count_nonzero(weights[rows][own.is_due[rows]]))
                 own.is_due[rows] = False
-        return Measurement(values, uncovered, uncovered_units, pending_units)
+        return Measurement(values, uncovered, uncovered_units, pending_units, stopped_since)
 
     def _interrupted(self, metric: Metric) -> list[Span]:
         """Return the entry times of the windows that a stop cuts short in one variation. They are dropped in both."""
@@ -169,17 +178,23 @@ class Cohort:
     def _minutes(self) -> Minutes:
         return Minutes.of(*(group.entered_at for group in self.groups))
 
-    def _find_uncovered(self, metric: Metric, values: Both[Values]) -> list[Span]:
-        """Return the entry times in which no unit has a row, though the source's usual rate predicts many."""
-        minutes = self._minutes
-        units = np.zeros(len(minutes.starts), np.int64)
-        rows = np.zeros(len(minutes.starts), np.int64)
-        for group, own in zip(self.groups, values, strict=True):
-            units += minutes.count(group.entered_at, own.is_due)
-            rows += minutes.count(group.entered_at, own.is_due & own.is_read)
+    def _find_uncovered(self, metric: Metric, values: Both[Values]) -> tuple[list[Span], Both[int | None]]:
+        """Return the entry times for which a source has no rows though it should, and when it stopped for one variation."""
+        units, rows = np.zeros((2, 2, len(self._minutes.starts)), np.int64)
+        for side, (group, own) in enumerate(zip(self.groups, values, strict=True)):
+            units[side] = self._minutes.count(group.entered_at, own.is_due)
+            rows[side] = self._minutes.count(group.entered_at, own.is_due & own.is_read)
 
-        starts = minutes.starts[units > 0]
-        runs = find_silences(units[units > 0], rows[units > 0])
+        has_units = units.any(axis=0)
+        starts, units, rows = self._minutes.starts[has_units], units[:, has_units], rows[:, has_units]
+        runs = find_silences(units.sum(axis=0), rows.sum(axis=0))
+
+        stopped_since: list[int | None] = [None, None]
+        for side in _sides_that_must_deliver(metric, values):
+            own_runs = find_own_silences(units[side], rows[side], units[1 - side], rows[1 - side])
+            runs += own_runs if metric.missing is not None else []  # without it, such units have no value anyway
+            if own_runs and own_runs[-1].stop == len(starts):
+                stopped_since[side] = int(starts[own_runs[-1].start])
         spans = [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
 
         # A long window has rows on either side of missing days. It is unknown if they are over a quarter of it.
@@ -190,18 +205,30 @@ class Cohort:
             )
             if days.length > quarter and span.length:
                 spans.append(span)
-        return _merged(spans)
+        return _merged(spans), Both(*stopped_since)
 
 
 def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
     """Return a metric for the units of a group."""
     total = group.summary(metric.name)
     is_read = ~np.isnan(total)
-    values = Values(is_due, is_read, total, lacking=group.summary(metric.name, "_lacking"))
+    values = Values(
+        is_due, is_read, total, lacking=group.summary(metric.name, "_lacking"), unanswered=group["unanswered"]
+    )
     if metric.per_call:
         size = np.nan_to_num(group.summary(metric.name, "_size").astype(float))
         return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
     return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
+
+
+def _sides_that_must_deliver(metric: Metric, values: Both[Values]) -> list[int]:
+    """Return the variations, 0 for control, whose silence is a gap. Any other silence may be a result."""
+    if metric.missing is None:
+        return [0, 1]
+    is_feed = any((own.is_read & (own.total == 0)).any() for own in values)
+    if metric.reads == "guardrail" and not is_feed:
+        return []
+    return [1] if metric.goal == "decrease" else [0]  # the one whose silence would flatter the candidate
 
 
 def _merged(spans: Sequence[Span]) -> list[Span]:
@@ -226,4 +253,13 @@ def _time_to_settle(metric: Metric) -> int:
 
 def _divide(numerator: Values, denominator: Values) -> Values:
     total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
-    return Values(numerator.is_due & denominator.is_due, ~np.isnan(total), total, denominator.total)
+    is_due = numerator.is_due & denominator.is_due
+    return replace(
+        numerator,
+        is_due=is_due,
+        is_read=~np.isnan(total),
+        total=total,
+        size=denominator.total,
+        is_per_call=False,
+        calls=None,
+    )

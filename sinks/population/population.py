@@ -83,7 +83,7 @@ class Population:
                 variations=[self.control, *self.candidates],
                 unit=unit,
                 attributes=self.attributes,
-                ids=self.ids,
+                ids=[name for name in self.ids if name != unit],
                 segments=self.segments,
                 by_unit=self.horizon.by_unit,
                 with_ids=self.with_ids,

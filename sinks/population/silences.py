@@ -1,6 +1,6 @@
 """Finds the times in which something did not come: a variation's traffic, or the rows of a metric's source.
 
-Both functions take, for each time slot, the chances for a hit and the hits. Rare is not absent: with few hits, they
+The functions take, for each time slot, the chances for a hit and the hits. Rare is not absent: with few hits, they
 find nothing.
 """
 
@@ -23,6 +23,16 @@ def find_silences(chances: Integers, hits: Integers) -> list[slice]:
 
     is_silence = _surprise(share, hits.sum()) > SURELY_SOME
     return [*map(slice, starts[is_silence].tolist(), ends[is_silence].tolist())]
+
+
+def find_own_silences(chances: Integers, hits: Integers, other_chances: Integers, other_hits: Integers) -> list[slice]:
+    """Return the silences of one variation during which the other's rate predicts many hits too."""
+    return [
+        run
+        for run in find_silences(chances, hits)
+        if _surprise(chances[run].sum() / (chances[run].sum() + other_chances[run].sum()), other_hits[run].sum())
+        > SURELY_SOME
+    ]
 
 
 def find_stops(chances: Integers, hits: Integers, burst: float) -> list[slice]:

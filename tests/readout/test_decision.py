@@ -6,10 +6,9 @@ from datetime import timedelta
 import pytest
 
 from readout import words
-from readout.checks import graded
+from readout.checks import graded, refused_unequally
 from readout.observed import NOTHING, Calls, Coverage, Losses, Segment, SignalSeen
 from readout.readout import readout
-from readout.verdicts import refused_unequally
 from sinks.population.cohort import Both
 from tests.readout.lakes import BEGIN
 from tests.readout.observations import observation, with_metric, with_trial

@@ -120,8 +120,8 @@ def test_what_is_not_known_yet_is_said_once_for_the_variation_that_could_be_wors
     reopened, refunds = unknowns(found)
     assert (reopened.row.name, refunds.row.variation, refunds.allowed) == ("reopened", "small", "11.0%")
     assert float(refunds.could_be.rstrip("%")) > 11
-    assert refunds.known == "24 June"
-    assert words.headline(found) == "Continue the test until about 24 June"
+    assert refunds.known == "25 June"
+    assert words.headline(found) == "Continue the test until about 25 June"
 
 
 @pytest.mark.parametrize(("control", "candidate"), [(0.1, 0.1), (0.1, 0.107), (0.005, 0.005), (0, 0.001)])

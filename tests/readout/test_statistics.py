@@ -7,10 +7,13 @@ import pyarrow as pa
 import pytest
 
 from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
-from contracts.comparison import FIXED, Arm, boundary, half_width, quantile_arm, weighted_quantile
+from contracts.comparison import Arm, boundary, half_width, quantile_limits, weighted_quantile
 from readout.observing.samples import sample_of
 from readout.statistics import Budget, Effect, differ, effect_of, mean_reaches, split_p_value, uneven
 from sinks.population.cohort import Values
+
+FIXED = 1.959963984540054
+"""Standard errors in half of an ordinary 95% interval."""
 
 ALPHA = 0.05
 
@@ -190,12 +193,12 @@ def test_calls_that_repeat_their_unit_add_no_certainty(quantile: float | None) -
     assert by_call.variance == pytest.approx(by_unit.variance, rel=0.1)
 
 
-def test_the_standard_error_of_a_quantile_covers_the_spread_of_repeated_samples() -> None:
+def test_the_limits_of_a_quantile_cover_the_true_one() -> None:
     rng = np.random.default_rng(1)
-    samples = [quantile_arm(rng.lognormal(size=2_000), 0.95) for _ in range(300)]
-    spread = np.std([sample.value for sample in samples])
-    errors = [(sample.variance / sample.count) ** 0.5 for sample in samples]
-    assert 1 < np.mean(errors) / spread < 1.25
+    errors = np.array([-FIXED, FIXED])
+    limits = [quantile_limits(rng.lognormal(size=2_000), np.ones(2_000), 0.95, 2_000, errors) for _ in range(1_000)]
+    true = np.exp(1.6448536)
+    assert 0.935 < np.mean([low < true < high for low, high in limits]) < 0.97
 
 
 @pytest.mark.parametrize("split", SPLITS.values())

@@ -1,16 +1,20 @@
 """The verdict on one metric."""
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
 from contracts.comparison import Arm
 from contracts.flags import Metric, Role
 from contracts.margins import Margin
-from readout.observed import NOTHING, Sample
+from readout.comparison import Standard
+from readout.observed import NOTHING, MetricSeen, Sample
 from readout.observing.samples import sample_of
 from readout.result import Verdict
 from readout.statistics import Level
-from readout.verdicts import Comparison, Standard, compare
+from readout.verdicts import Circumstances, judge
 from sinks.population.cohort import Both, Values
 
 POINT = Margin(0.01, is_relative=False)
@@ -31,10 +35,12 @@ def metric(name: str = "solved", role: Role = "other", **more: object) -> Metric
     return Metric(**{"name": name, "role": role, "goal": "increase", **usual, **more})
 
 
-def judged(control: Sample, treatment: Sample, *, may_win=True, contrast=1.0, **of_metric: object) -> Comparison:
+def judged(control: Sample, treatment: Sample, *, may_win=True, contrast=1.0, **of_metric: object):
     """Compare proportions of which more is better, unless `of_metric` says something else."""
-    standard = Standard(Level(0.01, 5_000), contrast=contrast, may_win=may_win)
-    return compare(Both(control, treatment), metric(**of_metric), standard)
+    standard = Standard(Level(0.01, 5_000), contrast=contrast)
+    seen = MetricSeen(Both(control, treatment))
+    ruling, comparison, _ = judge(metric(**of_metric), seen, standard, Circumstances(has_minimum_units=may_win))
+    return SimpleNamespace(**ruling._asdict(), effect=comparison.effect, loss=comparison.loss)
 
 
 @pytest.mark.parametrize(
@@ -104,10 +110,11 @@ def test_constant_values_are_compared_unless_all_are_zero(control: float, treatm
 @pytest.mark.parametrize(
     ("lost", "change", "margin", "verdict"),
     [
-        pytest.param(0.2, 0.1, None, "unfit", id="bad outcomes are refused"),
+        pytest.param(0.25, 0.1, None, "unfit", id="bad outcomes are refused"),
         pytest.param(0.001, 0.0, None, "as_good", id="a tenth of a point does not matter"),
-        pytest.param(0.001, 0.0, Margin(0.0015, is_relative=False), "unfit", id="unless it could hide the margin"),
-        pytest.param(0.02, 0.1, None, "unfit", id="more than a point"),
+        pytest.param(0.001, 0.0, Margin(0.001, is_relative=False), "unfit", id="unless it could hide the margin"),
+        pytest.param(0.02, 0.1, None, "better", id="a gain that missing units cannot explain"),
+        pytest.param(0.02, 0.0, POINT, "unfit", id="more than a point"),
         pytest.param(0.02, -0.1, None, "worse", id="harm that missing units cannot explain"),
         pytest.param(0.004, 0.003, None, "as_good", id="missing units could explain the gain"),
     ],
@@ -117,6 +124,29 @@ def test_a_variation_that_loses_units_must_win_without_them(
 ) -> None:
     control, treatment = share(0.6, 1_000_000), share(0.6 + change, round(1_000_000 * (1 - lost)), 1_000_000)
     assert judged(control, treatment, margin=margin).verdict == verdict
+
+
+@pytest.mark.parametrize(("failed", "verdict"), [(0.2, "as_good"), (0, "unfit")])
+def test_failures_that_control_published_explain_its_own_gap(failed: float, verdict: Verdict) -> None:
+    control = replace(share(0.6, 800_000, 1_000_000), failed=failed)
+    assert judged(control, share(0.6, 1_000_000), margin=POINT).verdict == verdict
+
+
+def test_failures_of_the_candidate_explain_nothing() -> None:
+    candidate = replace(share(0.6, 800_000, 1_000_000), failed=0.2)
+    assert judged(share(0.6, 1_000_000), candidate, margin=POINT).verdict == "unfit"
+
+
+def test_missing_values_of_a_constant_are_not_taken_for_that_constant() -> None:
+    control, candidate = (Sample(Arm(count, 5.0, 0.0), 1_000, count, count / 1_000) for count in (1_000, 600))
+    assert judged(control, candidate, kind="mean", goal="decrease").ground == "shortfall"
+
+
+@pytest.mark.parametrize(("known", "verdict"), [(0.99, "as_good"), (0.94, "unfit")])
+def test_nothing_bounds_a_quantile_if_its_whole_tail_may_be_missing(known: float, verdict: Verdict) -> None:
+    control = p95(np.linspace(1, 1.01, 5_000))
+    candidate = replace(control, known=known, units=round(5_000 / known))
+    assert judged(control, candidate, kind="quantile", quantile=0.95, goal="decrease").verdict == verdict
 
 
 def test_a_renamed_field_is_named_by_its_missing_values() -> None:
@@ -152,7 +182,9 @@ def test_dilution_shrinks_the_margin_but_leaves_a_gain(change: float, contrast: 
 
 
 @pytest.mark.parametrize(("contrast", "verdict"), [(0.96, "as_good"), (0.9, "open")])
-def test_a_quantile_needs_nearly_full_contrast(contrast: float, verdict: Verdict) -> None:
+def test_a_quantile_that_was_saved_without_its_worst_case_needs_nearly_full_contrast(
+    contrast: float, verdict: Verdict
+) -> None:
     latency = p95(np.linspace(1, 2, 5_000))
     assert judged(latency, latency, kind="quantile", quantile=0.95, contrast=contrast).verdict == verdict
 

@@ -1,0 +1,42 @@
+"""Shows on a terminal how far a command is, once it has taken a while."""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from threading import Timer
+from typing import Final
+
+_PATIENCE_S: Final = 2.0
+
+
+@contextmanager
+def slow_progress(after: float = _PATIENCE_S) -> Iterator[Callable[[str, float | None], None]]:
+    """Yield a function that takes the current step and the share of it that is done, if that is known.
+
+    The line appears on stderr after some seconds, and is erased at the end.
+    """
+    if not sys.stderr.isatty():
+        yield lambda _step, _share: None
+        return
+
+    from rich import progress  # noqa: PLC0415 - only for terminals
+    from rich.console import Console  # noqa: PLC0415
+
+    columns = progress.SpinnerColumn(), "{task.description}", progress.BarColumn(), progress.TaskProgressColumn()
+    line = progress.Progress(*columns, console=Console(stderr=True), transient=True, refresh_per_second=4)
+    line.add_task("Opening the lake", total=None)
+
+    def show(step: str, share: float | None) -> None:
+        [task] = line.tasks
+        task.total = None if share is None else 1  # `update` cannot take a total back
+        line.update(task.id, description=step, completed=share or 0)
+
+    timer = Timer(after, line.start)
+    timer.start()
+    try:
+        yield show
+    finally:
+        timer.cancel()
+        timer.join()
+        if line.live.is_started:
+            line.stop()

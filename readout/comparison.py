@@ -1,0 +1,178 @@
+"""Compares one metric of two samples: the effect, and what its interval shows if missing values were the worst ones."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Literal
+
+from contracts.comparison import Arm, units_needed
+from contracts.flags import Metric, Ratio
+from contracts.margins import DEFAULT_MARGIN, Margin
+from readout.observed import Pair, Sample
+from readout.shortfalls import Shortfall, find_shortfalls
+from readout.statistics import Effect, Interval, Level, effect_of, mean_reaches, quantile_reach
+from readout.thresholds import LEAST_CONTRAST, VALUES_IN_TAIL
+from sinks.population.cohort import Both
+
+Finding = Literal["worse", "open", "as_good", "better"]
+"""What an interval shows, in ascending order. `readout.verdicts` decides whether that can be believed."""
+
+_NO_CONTRAST: Final = 0.01  # stands for less, so that a loss stays finite
+_UNBOUNDED_CONTRAST: Final = 0.95  # for quantiles that version 0.2.0 saved, without their worst case
+
+
+@dataclass(frozen=True, slots=True)
+class Standard:
+    """What a comparison must meet."""
+
+    level: Level
+    limit: Level | None = None
+    """The level of the interval's bad end, if it has its own."""
+    contrast: float = 1.0
+    """How different what the variations ran was, from 0 to 1. Dilution hides harm, so the margin shrinks with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """One metric of a candidate against control."""
+
+    pair: Pair
+    margin: Margin
+    """The non-inferiority margin. In the metric's own unit if control is too close to 0 for a share of it."""
+    shortfalls: Sequence[Shortfall]
+    effect: Effect | None = None
+    """None where either side has fewer than two values."""
+    loss: float | None = None
+    """How much worse it could still be, in the unit of `margin`; below 0 if it is better even then."""
+    has_enough: bool = False
+    """Whether both sides have the values that the interval needs to hold."""
+    finding: Finding = "open"
+
+    @property
+    def allowed(self) -> float:
+        """The margin in the metric's own unit."""
+        return self.margin.in_unit_of(_arm(self.pair.control).value)
+
+
+def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Comparison:
+    """Compare a candidate with control. Without a margin in the flag file, any harm that is shown is too much."""
+    shortfalls = find_shortfalls(pair, metric, standard.level.alpha)
+    margin = metric.margin or DEFAULT_MARGIN
+    control, candidate = map(_arm, pair)
+    fewest = min(control.count, candidate.count)
+    if fewest < 2:  # noqa: PLR2004 - no variance
+        return Comparison(pair, margin, shortfalls)
+
+    strict = _estimate(pair, metric, standard.level)
+    effect = strict
+    if standard.limit:
+        effect = _with_bad_end_of(_estimate(pair, metric, standard.limit), strict, metric.goal)
+    if margin.is_relative and not effect.relative:
+        margin = Margin(margin.in_unit_of(control.value), is_relative=False)
+
+    flattery = sum(shortfall.flattery(metric.goal) for shortfall in shortfalls)
+    detraction = sum(shortfall.detraction(metric.goal) for shortfall in shortfalls)
+    is_better = strict.absolute.towards(metric.goal).low > flattery
+
+    # From here on, all is in the unit of the margin, and an improvement is above 0.
+    scale = abs(control.value) if margin.is_relative else 1
+    improvement = _improvement(effect, metric, margin)
+    loss = flattery / scale - improvement.low
+    if undiluted := _undiluted(pair):
+        bound = _estimate(undiluted, metric, standard.limit or standard.level)
+        loss = flattery / scale - _improvement(bound, metric, margin, scale).low
+    elif loss > 0:
+        loss /= max(standard.contrast, _NO_CONTRAST)
+
+    needed_contrast = _UNBOUNDED_CONTRAST if metric.quantile and not undiluted else LEAST_CONTRAST
+    has_enough = fewest >= values_needed(metric)
+    finding: Finding = "open"
+    if has_enough and improvement.high + detraction / scale < -(margin.amount if metric.margin else 0):
+        finding = "worse"
+    elif has_enough and is_better:
+        finding = "better"
+    elif has_enough and loss < margin.amount and has_margin(metric) and standard.contrast >= needed_contrast:
+        finding = "as_good"
+    return Comparison(pair, margin, shortfalls, _within_the_possible(effect, pair, metric), loss, has_enough, finding)
+
+
+def looks_worse(comparison: Comparison, metric: Metric | Ratio) -> bool:
+    """Return whether the interval excludes "no change", and the estimate is worse than the margin allows."""
+    if comparison.effect is None:
+        return False
+    improvement = comparison.effect.absolute.towards(metric.goal)
+    return improvement.high < 0 and improvement.estimate < -comparison.allowed
+
+
+def has_margin(metric: Metric | Ratio) -> bool:
+    """Return whether a metric can be as good. Nobody has said how much worse a primary one without a margin may be."""
+    return metric.margin is not None or metric.role != "primary"
+
+
+def values_needed(metric: Metric | Ratio) -> int:
+    """Return how many units with a value each variation needs for a verdict."""
+    needed = units_needed(metric.kind)
+    if metric.quantile and not metric.per_call:
+        return max(needed, round(VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile)))
+    return needed
+
+
+def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
+    """Return the effect with its confidence limits; each side needs two values."""
+    control, candidate = map(_arm, pair)
+    errors = level.errors(control.count + candidate.count)
+    if pair.control.ladder and pair.candidate.ladder:
+        return effect_of(*(quantile_reach(sample.ladder, errors) for sample in pair))
+
+    rare = 1.0 if metric.kind == "proportion" else max(map(_usual_reading, pair))
+    return effect_of(*mean_reaches(control, candidate, errors, rare))
+
+
+def _improvement(effect: Effect, metric: Metric | Ratio, margin: Margin, scale: float = 1) -> Interval:
+    """Return an effect in the unit of the margin. `scale` is control's value, for an effect without a relative one."""
+    if margin.is_relative and effect.relative:
+        return effect.relative.towards(metric.goal)
+    absolute = effect.absolute
+    return Interval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale).towards(metric.goal)
+
+
+def _undiluted(pair: Pair) -> Pair | None:
+    """Return the worst case for the quantiles of the two routes themselves; None unless they were mixed."""
+    if not any(sample.undiluted for sample in pair):
+        return None
+    return Both(*(replace(sample, ladder=sample.undiluted or sample.ladder) for sample in pair))
+
+
+def _arm(sample: Sample) -> Arm:
+    return sample.arm or Arm(0, 0.0, 0.0)
+
+
+def _with_bad_end_of(lenient: Effect, strict: Effect, goal: str) -> Effect:
+    def combine(bad: Interval, good: Interval) -> Interval:
+        if goal == "increase":
+            return Interval(good.estimate, bad.low, good.high)
+        return Interval(good.estimate, good.low, bad.high)
+
+    relative = combine(lenient.relative, strict.relative) if lenient.relative and strict.relative else None
+    return Effect(combine(lenient.absolute, strict.absolute), relative)
+
+
+def _within_the_possible(effect: Effect, pair: Pair, metric: Metric | Ratio) -> Effect:
+    """Cut the limits where the candidate's value would be below 0, or a proportion above 1."""
+    control = _arm(pair.control).value
+    is_proportion = metric.kind == "proportion"
+    lowest = -control if is_proportion or not any(sample.may_be_negative for sample in pair) else -math.inf
+    highest = 1 - control if is_proportion else math.inf
+
+    def cut(interval: Interval, scale: float) -> Interval:
+        return Interval(interval.estimate, max(interval.low, lowest / scale), min(interval.high, highest / scale))
+
+    return Effect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
+
+
+def _usual_reading(sample: Sample) -> float:
+    """Return what a single unit may add that most do not have: the usual size of what was read."""
+    arm = _arm(sample)
+    if not sample.read:
+        return 0.0
+    return math.sqrt(arm.variance * sample.units * sample.known / sample.read) or abs(arm.value)

@@ -1,0 +1,269 @@
+"""Why a release does not advance: each cause with its figures, and the sentence and remedy that people read."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from string import Formatter
+from typing import Any, Final, NamedTuple
+
+from readout.format import amount, change, day, moment, plain, share, shortlist
+from readout.result import Rule
+
+
+class Wording(NamedTuple):
+    """What a cause means. Both texts are templates of its figures; `_STYLES` has the formats."""
+
+    rule: Rule
+    sentence: str
+    remedy: str = ""
+
+
+CAUSES: Final[Mapping[str, Wording]] = {
+    # Assignment
+    "ratio_mismatch": Wording(
+        "split",
+        "Sample ratio mismatch: {candidate} got {share:share} of {units:,} units from {since:moment} UTC on, which no "
+        "allocation declares.",
+        "Look for lost exposures with evidence doctor. If the split was intended, correct the allocation, or mark that "
+        "time as offline.",
+    ),
+    "employees": Wording("split", "Employees are not a random sample, so the variations are not compared yet."),
+    "not_concurrent": Wording("split", "{candidate} and {control} have not had units at the same time."),
+    "imbalance": Wording(
+        "balance",
+        "The variations differ at entry: {share:rate} of {candidate}'s units have {members}, against "
+        "{control_share:rate} of {control}'s.",
+        "Check the flag's targeting rules and its assignment unit.",
+    ),
+    # Execution
+    "outage": Wording(
+        "failures", "In its last day of traffic, {share:share} of {candidate}'s calls failed or were cancelled."
+    ),
+    "falls_back": Wording("route", "In its last day of traffic, {share:share} of {candidate}'s calls used a fallback."),
+    "fails": Wording("failures", "Of {candidate}'s calls, {share:rate} failed or were cancelled."),
+    "fails_more": Wording(
+        "failures",
+        "Of {candidate}'s calls, {share:rate} failed or were cancelled, against {control_share:rate} in {control}.",
+    ),
+    "fails_more_without": Wording(
+        "failures",
+        "Without {dominant}, {share:rate} of {candidate}'s calls failed or were cancelled, against "
+        "{control_share:rate} in {control}.",
+    ),
+    "no_exposure": Wording("route", "No exposure of {candidate} has come."),
+    "mostly_fallbacks": Wording(
+        "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} used a fallback."
+    ),
+    "mostly_control": Wording(
+        "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} ran that of {control}."
+    ),
+    "other_route": Wording(
+        "route",
+        "{share:share} of {variation}'s units ran another route than the flag file names.",
+        "If only the names differ, correct them in the flag file; see evidence doctor.",
+    ),
+    "other_route_lately": Wording(
+        "route",
+        "In the last day, only {own:share} of {candidate}'s calls ran its route.",
+        "Look for fallbacks; if the route was replaced, name the new one in the flag file.",
+    ),
+    "diluted_by_calls": Wording(
+        "dilution",
+        "Non-inferiority on {metrics} cannot be shown because of fallbacks or crossover: the contrast between the "
+        "routes that ran is {contrast:share}, and it needs {needed:share}.",
+    ),
+    "diluted_by_units": Wording(
+        "dilution",
+        "Non-inferiority on {metrics} cannot be shown because each {unit} meets both variations: the contrast between "
+        "the routes that ran is {contrast:share}, and it needs {needed:share}.",
+    ),
+    # Evidence: records
+    "unaccounted": Wording(
+        "accounted", "Records are missing from the account, so the figures may be wrong: run evidence verify."
+    ),
+    "unequal_refusals": Wording("refused", "The variations differ in refused records, {counts}: see evidence dlq ls."),
+    "many_refusals": Wording("refused", "Many records were refused, {counts}: see evidence dlq ls, and replay them."),
+    "unequal_skips": Wording(
+        "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."
+    ),
+    "many_skips": Wording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again."),
+    "gap": Wording("gap", "Records of {share:share} of the time were lost: see the view gaps."),
+    "unused_column": Wording("import", "{text}"),
+    # Evidence: values that all variations lack
+    "lost_field": Wording(
+        "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
+    ),
+    "no_values": Wording(
+        "unfit", "No outcome has a value for {metrics}: is the event or the field misspelt?", "See evidence doctor."
+    ),
+    "only_yes": Wording(
+        "unfit",
+        "Every value for {metrics} is yes, and {share:share} of the units have none: does the service leave out false?",
+        "Then add missing: 0 to the metric.",
+    ),
+    "unusable_source": Wording("coverage", "No figures for {metrics}: {problem}."),
+    "no_value_yet": Wording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
+    "silent_source": Wording("coverage", "Nothing has come for {metrics} of units from {since:moment} UTC on."),
+    "stray_rows": Wording(
+        "coverage",
+        "No row joins for {metrics} of units from {since:moment} UTC on, though rows have come; one has the ID {id!r}.",
+    ),
+    "uncovered": Wording("coverage", "The source of {metrics} covers only {share:share} of the units."),
+    # Evidence: values that one variation lacks
+    "lacks_events": Wording(
+        "unfit", "No event for {metrics} has come from {variation}, though others have some: is it still published?"
+    ),
+    "stopped_source": Wording(
+        "unfit",
+        "No event for {metrics} has come from {variation} since {since:moment} UTC, though {other} has some: is it "
+        "still published?",
+    ),
+    "lacks_reports": Wording(
+        "unfit",
+        "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The others "
+        "would count as harmless.",
+        "Run the check for all variations alike.",
+    ),
+    "lacks_fields": Wording(
+        "unfit",
+        "{lacks:share} of {variation}'s events for {metrics} lack the field, {other_lacks:share} of {other}'s.",
+        "Publish it in all variations alike; for a cost, check that the price list has the model.",
+    ),
+    "lacks_values": Wording(
+        "unfit",
+        "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: was the "
+        "field renamed?",
+    ),
+    "lacks_answers": Wording(
+        "unfit",
+        "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: "
+        "{failed:share} had a call that failed or was cancelled.",
+    ),
+    "lacks_records": Wording(
+        "unfit",
+        "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: their "
+        "records were refused.",
+    ),
+    "unequal_feedback": Wording(
+        "unfit",
+        "{share:share} of {candidate}'s units have a value for {metrics}, and {control_share:share} of {control}'s, so "
+        "these units may not be comparable.",
+        "Count over all units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge "
+        "sample all variations at one rate.",
+    ),
+    "dominant": Wording(
+        "dominant",
+        "The result on {metrics} rests on {dominant}, which has {share:share} of {whole}: without it, the change is "
+        "{row:change}.",
+        "If it is a bot or a test, exclude its segment.",
+    ),
+    # Control
+    "severe_issue": Wording(
+        "rollback_rule",
+        "A severe issue holds {candidate} until its route changes, or until: evidence signals ack {id} --why TEXT.",
+    ),
+    "severe_issues": Wording(
+        "rollback_rule",
+        "{count} severe issues hold {candidate} until its route changes, or until: evidence signals ack {id} --why TEXT.",
+    ),
+    "rule_fired": Wording("rollback_rule", "A rollback rule has fired for {candidate}."),
+    "telemetry": Wording("rollback_rule", "Telemetry is missing: see evidence signals."),
+    "threshold": Wording(
+        "threshold", "Over all units of {candidate}, {metrics} is {amount}, {side} the threshold of {threshold}."
+    ),
+    "segment": Wording("segment", "Worse on {metrics} for {attribute} {value}{when} ({row:change})."),
+    "doubtful_segment": Wording(
+        "segment",
+        "Worse on {metrics} for {attribute} {value}{when} ({row:change}), probably by more than the margin.",
+        "If you exclude this segment, the others keep their result.",
+    ),
+    "recent": Wording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change})."),
+    "doubtful_recent": Wording(
+        "recent", "Worse on {metrics} in the traffic of the {value} ({row:change}), probably by more than the margin."
+    ),
+    # Before the test
+    "few_units": Wording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
+    "short_canary": Wording("canary", "The canary has not seen a whole day of traffic yet."),
+    "suspect": Wording("canary", "It looks worse on {changes}, though that may still be chance."),
+    "route_runs": Wording("canary", "Its route runs, and every metric receives values."),
+    "harmless_canary": Wording("canary", "The canary shows no harm."),
+    # The test
+    "no_primary_metric": Wording("no_primary_metric", "The flag file has no primaryMetric, so nothing decides."),
+    "too_early": Wording(
+        "minimum_units",
+        "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for.",
+    ),
+    "too_early_until": Wording(
+        "minimum_units",
+        "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for, and "
+        "will have them around {date}.",
+    ),
+    "too_small": Wording(
+        "minimum_units", "{variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for."
+    ),
+    "too_young": Wording(
+        "minimum_days",
+        "The primary metric is known for {days:.1f} days of entry; minimumDays is reached around {date:day}.",
+    ),
+    "too_short": Wording(
+        "minimum_days", "The primary metric is known for {days:.1f} days of entry, fewer than minimumDays."
+    ),
+    "clear_lead": Wording("lead", "It is ahead of {other} on {metric:name}, and that lead is shown."),
+    "unclear_lead": Wording("lead", "It is ahead of {other} on {metric:name}, but that lead may be chance."),
+    "runner_up": Wording("runner_up", "It wins against {control} too, but {best} is ahead on {metric:name}."),
+    # The end
+    "stopped": Wording("ended", "It gets no traffic any more."),
+    "never_tested": Wording("ended", "The rollout ended before the test began."),
+    "test_ended": Wording("ended", "The test has ended."),
+    "final_analysis": Wording("ended", "The final analysis is done."),
+    "imported": Wording("ended", "An imported test gains no more units."),
+    "idle_flag": Wording("ended", "The flag has had no traffic for {days} days."),
+    "abandoned": Wording("ended", "{variation} has had no traffic for {days} days."),
+    "no_traffic": Wording("ended", "{variation} gets no traffic any more, so no new unit counts."),
+    "interrupted": Wording(
+        "interrupted",
+        "{halt}",
+        "To resume, split the traffic again: the evidence is kept. To end, move to the state decision.",
+    ),
+    "last_values": Wording("ended", "{halt} The values of the last units are still to come."),
+    "still_runs": Wording(
+        "still_runs", "The route of {variation} has still run in the last day, if only as a fallback."
+    ),
+    "unused_route": Wording("ended", "Nothing has run {variation} for over a day, so its route can be removed."),
+}
+
+_STYLES: Final[Mapping[str, Callable[[Any], str]]] = {
+    "share": share,
+    "rate": lambda value: amount(value, "proportion"),
+    "moment": moment,
+    "day": day,
+    "change": change,
+    "name": plain,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Objection:
+    """Why a proof is not shown, or another reason for a step."""
+
+    cause: str
+    """A key of `CAUSES`."""
+    figures: Mapping[str, Any] = field(default_factory=dict)
+    metrics: Sequence[str] = ()
+    breaks: bool = False
+    """Whether waiting cannot help."""
+
+    @property
+    def rule(self) -> Rule:
+        return CAUSES[self.cause].rule
+
+    def __str__(self) -> str:
+        """Return the sentence and its remedy."""
+        _, sentence, remedy = CAUSES[self.cause]
+        names = shortlist([*map(plain, self.metrics)])
+        return _Styled().format(f"{sentence} {remedy}".rstrip(), metrics=names, **self.figures)
+
+
+class _Styled(Formatter):
+    def format_field(self, value: object, format_spec: str) -> str:
+        style = _STYLES.get(format_spec)
+        return style(value) if style else format(value, format_spec)

@@ -1,0 +1,83 @@
+"""Turns judgements into the rows of a readout. Numbers are rounded here, and nothing is decided from them."""
+
+import math
+from typing import Any
+
+from contracts.flags import Metric, Ratio
+from readout.format import rounded, to_second
+from readout.observed import MetricSeen, Sample, Segment
+from readout.result import EffectRow, MetricRow, SegmentRow
+from readout.statistics import Interval
+from readout.verdicts import Judgement
+
+
+def effect_row(metric: Metric | Ratio, variation: str, judgement: Judgement) -> EffectRow:
+    return EffectRow(**_cells(metric, variation, judgement))
+
+
+def segment_row(metric: Metric | Ratio, variation: str, judgement: Judgement, segment: Segment) -> SegmentRow:
+    return SegmentRow(
+        **_cells(metric, variation, judgement),
+        attribute=segment.attribute,
+        value=segment.value,
+        treatment_value=_value(segment.pair.candidate),
+    )
+
+
+def metric_row(
+    metric: Metric | Ratio,
+    variation: str,
+    judgement: Judgement,
+    seen: MetricSeen,
+    **outlook: Any,  # noqa: ANN401 - fields of the row
+) -> MetricRow:
+    """Return the row of a metric; `outlook` has the fields that depend on the test as a whole."""
+    comparison, coverage = judgement.comparison, seen.coverage
+    control, candidate = comparison.pair
+    return MetricRow(
+        **_cells(metric, variation, judgement),
+        **outlook,
+        value=_value(candidate),
+        margin=str(metric.margin or comparison.margin),
+        margin_is_default=metric.margin is None,
+        could_lose=_finite(comparison.loss),
+        control_units=control.units,
+        units=candidate.units,
+        control_known=rounded(control.known),
+        known=rounded(candidate.known),
+        window=metric.window_us / 1_000_000,
+        unit=metric.unit,
+        stopped_at=to_second(coverage.gaps[-1][0]) if coverage.has_tail and coverage.lacks_field else None,
+        problem=coverage.problem,
+        contrast=seen.contrast,
+        uncovered_units=coverage.uncovered_units,
+        is_final=judgement.is_final,
+        cause=judgement.ruling.ground,
+    )
+
+
+def _cells(metric: Metric | Ratio, variation: str, judgement: Judgement) -> dict[str, Any]:
+    """Return the fields of `EffectRow`."""
+    effect = judgement.comparison.effect
+    absolute = _figures(effect.absolute if effect else None)
+    relative = _figures(effect.relative if effect else None)
+    return {
+        **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal")},
+        "variation": variation,
+        "control_value": _value(judgement.comparison.pair.control),
+        **dict(zip(("effect", "low", "high"), absolute, strict=True)),
+        **dict(zip(("relative", "relative_low", "relative_high"), relative, strict=True)),
+        "verdict": judgement.ruling.verdict,
+    }
+
+
+def _figures(interval: Interval | None) -> list[float | None]:
+    return [*map(_finite, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
+
+
+def _value(sample: Sample) -> float | None:
+    return _finite(sample.arm.value) if sample.arm else None
+
+
+def _finite(value: float | None) -> float | None:
+    return rounded(value) if value is not None and math.isfinite(value) else None

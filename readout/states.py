@@ -1,0 +1,37 @@
+"""What each state of a release asks, which proofs it needs, and the step that follows."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple, get_args
+
+from contracts.flag_files import State
+from readout.result import NextStep, ProofName
+
+
+class Stage(NamedTuple):
+    """One state. Harm comes before its steps, and a comparison that has ended for good gives `keep_control`."""
+
+    question: str
+    proofs: Sequence[ProofName]
+    """Those that must be shown."""
+    good: NextStep | None
+    waiting: NextStep | None
+    halted: NextStep | None
+    """Without a good answer, while no new unit counts."""
+
+
+_ALL: Final[Sequence[ProofName]] = get_args(ProofName)
+_HEALTH: Final[Sequence[ProofName]] = ("execution", "evidence", "control")
+
+STAGES: Final[Mapping[State | None, Stage]] = {
+    None: Stage("Has the experiment begun?", _ALL, "expand", "continue", "resume"),
+    "internal": Stage(
+        "Does the route run, and does every metric receive values?", _HEALTH, "start_canary", "continue", "resume"
+    ),
+    "canary": Stage(
+        "Is the canary healthy, and how much harm could still be hiding?", _HEALTH, "start_test", "continue", "resume"
+    ),
+    "ab": Stage("Does the candidate improve the primary metric?", _ALL, "expand", "continue", "resume"),
+    "decision": Stage("What is the result?", _ALL, "make_default", "continue", "keep_control"),
+    "cleanup": Stage("Does anything still run a losing route?", _ALL, "make_default", "continue", "keep_control"),
+    "offline": Stage("What is known so far?", _ALL, None, None, None),
+}

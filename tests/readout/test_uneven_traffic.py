@@ -1,0 +1,221 @@
+"""Traffic that is not alike in both variations, from unit to unit, or from day to day."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from contracts.comparison import Arm
+from readout import words
+from readout.readout import readout
+from sinks.imports import ImportFindings
+from tests.readout.observations import observation, with_metric
+from tests.readout.releases import COST, MINUTE, SOLVED, Play, metric, row, said, status
+from tests.readout.test_decision import BETTER, EQUAL, WORSE, in_state
+from tests.readout.test_proofs import better, guarded
+
+UNSAFE = {"guardrail": "unsafe", "kind": "proportion", "aggregate": "any", "missing": 0, "window": "1h"}
+UNSAFE |= {"goal": "decrease", "margin": 0.05}
+
+
+def check(play, day, unit, variation, *, is_unsafe):
+    play.send(
+        "guardrails", day, unit, variation, event="review", guardrail="unsafe", value=bool(is_unsafe), severity="info"
+    )
+
+
+@pytest.mark.parametrize(
+    ("is_checked", "proposal", "text"),
+    [
+        pytest.param(lambda *_: True, "expand", "", id="always"),
+        pytest.param(lambda name, *_: name == "control", "pause", "has come from candidate,", id="never"),
+        pytest.param(lambda name, *_: name != "control", "continue", "has come from control,", id="never for control"),
+        pytest.param(lambda name, _, odd: name == "control" or odd, "pause", "have a result for unsafe", id="half"),
+        pytest.param(lambda name, day, _: name == "control" or day < 4.6, "pause", "candidate since", id="no more"),
+    ],
+)
+def test_a_check_that_also_reports_false_must_run_for_both(tmp_path, is_checked, proposal, text):
+    play = guarded(tmp_path, unsafe=UNSAFE)
+    for number, (day, unit, variation, rate) in enumerate(better(play)):
+        play.call(day, unit, variation, rate)
+        if is_checked(variation, day, number % 2):
+            check(play, day, unit, variation, is_unsafe=play.rng.random() < 0.04)
+    result = play.read()
+    assert (result.proposal, row(result, "unsafe").verdict == "unfit") == (proposal, proposal != "expand")
+    assert text in said(result)
+
+
+def test_a_guardrail_that_reports_only_harm_may_be_silent(tmp_path):
+    play = guarded(tmp_path, unsafe=UNSAFE)
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate)
+        if variation == "control" and play.rng.random() < 0.1:
+            check(play, day, unit, variation, is_unsafe=True)
+    assert row(play.read(), "unsafe").verdict == "better"
+
+
+@pytest.mark.parametrize(("silent", "verdict"), [((3, 5), "unfit"), ((1, 3), "as_good")], ids=["since", "for a while"])
+def test_an_event_that_the_candidate_stops_sending_is_no_gain(tmp_path, silent, verdict):
+    play = guarded(tmp_path, retried=metric(None, "proportion", "happened", "decrease", event="retry", margin=0.15))
+    for day, unit, variation, rate in better(play):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < 0.4 and (variation == "control" or not silent[0] < day < silent[1]):
+            play.send("outcomes", day + MINUTE, unit, variation, event="retry")
+    retried = row(play.read(), "retried")
+    assert (retried.verdict, retried.value) == (verdict, pytest.approx(0.4, abs=0.05))
+
+
+@pytest.mark.parametrize(("aggregate", "missing"), [("sum", {}), ("sum", {"missing": 0}), ("each", {})])
+def test_calls_without_a_price_do_not_make_the_candidate_cheap(tmp_path, aggregate, missing):
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST | {"aggregate": aggregate} | missing})
+    for day, unit, variation, rate in better(play, count=1_000):
+        play.call(day, unit, variation, rate, cost=0.2)
+        play.send(
+            "outcomes", day + MINUTE, unit, variation, event="done", **{"cost": 1} if variation == "control" else {}
+        )
+    result = play.read()
+    assert (result.proposal, row(result, "cost").cause) == ("pause", "shortfall")
+    assert "50% of candidate's events for cost lack the field, 0% of control's" in said(result)
+
+
+def test_a_candidate_that_fails_less_than_control_is_expanded(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play):
+        if play.rng.random() < (0.15 if variation == "control" else 0.01):
+            play.expose(day, unit, variation, failed=True)
+        else:
+            play.call(day, unit, variation, rate)
+    assert play.read().proposal == "expand"
+
+
+def test_one_script_in_control_hides_no_failures_and_wins_nothing(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"aggregate": "each", "window": "1d"}, "cost": COST})
+    for day, unit, variation, _ in better(play, count=1_000):
+        play.call(day, unit, variation, ran={"failed": bool(variation == "candidate" and play.rng.random() < 0.15)})
+    for number in range(1_500):
+        play.call(1 + number / 2_000, "script", "control", rate=0, ran={"failed": number % 2 == 0})
+    result = play.read()
+    assert (status(result, "execution"), row(result).verdict) == ("broken", "open")
+    assert "rests on the unit 'script'" in " ".join([*(proof.text for proof in result.proofs), *result.notes])
+
+
+@pytest.mark.parametrize("attributes", [None, ["customer_id"]])
+@pytest.mark.parametrize(("gain_of_others", "proposal"), [(0, "continue"), (0.15, "expand")])
+def test_no_win_rests_on_one_customer(tmp_path, attributes, gain_of_others, proposal):
+    play = Play(tmp_path, attributes=attributes)
+    for number, (day, unit, variation) in enumerate(play.units(0, 5, 2_500)):
+        customer = "acme" if number % 5 == 0 else f"c{number}"
+        gain = 0.7 if customer == "acme" else gain_of_others
+        play.call(
+            day,
+            unit,
+            variation,
+            0.25 + gain * (variation == "candidate"),
+            ran={"attributes": {"customer_id": customer}},
+        )
+    result = play.read()
+    assert result.proposal == proposal
+    assert ("rests on the customer_id 'acme'" in said(result)) == (proposal == "continue")
+
+
+@pytest.mark.parametrize(("slower", "verdict"), [(1, "as_good"), (1.4, "open")])
+def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path, slower, verdict):
+    play = guarded(tmp_path, latency=metric("ms", "quantile", "max", "decrease", quantile=0.95, margin="35%"))
+    for day, unit, variation, rate in better(play, count=3_000):
+        fell_back = bool(play.rng.random() < 0.3)
+        factor = 0.1 if fell_back else slower if variation == "candidate" else 1
+        ran = {"fallbackUsed": True, "modelRoute": "backup"} if fell_back else {}
+        play.call(day, unit, variation, rate, ran=ran, ms=factor * play.rng.lognormal(7, 0.3))
+    assert row(play.read(), "latency").verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("routes", "answers", "contrast"),
+    [
+        pytest.param(("openai/gpt-4o", "azure/gpt-4o"), ("gpt-4o", "gpt-4o"), 1, id="two providers"),
+        pytest.param(("gpt-4o-2024-08-06", "gpt-4o"), ("gpt-4o-2024-08-06", "gpt-4o-2024-11-20"), 1, id="alias"),
+        pytest.param(("gpt-4o", "gpt-4o-2024-11-20"), ("gpt-4o-2024-08-06", "gpt-4o-2024-11-20"), 1, id="snapshot"),
+        pytest.param(("gpt-4o", "gpt-4o-2024-11-20"), ("gpt-4o-2024-11-20",) * 2, 0, id="the same snapshot"),
+    ],
+)
+def test_routes_that_accept_the_same_answer_are_told_apart(tmp_path, routes, answers, contrast):
+    names = ("control", "candidate")
+    play = Play(tmp_path, routes={name: {"modelRoute": model} for name, model in zip(names, routes, strict=True)})
+    for day, unit, variation, rate in better(play, count=100):
+        play.call(day, unit, variation, rate, ran={"modelRoute": answers[names.index(variation)]})
+    assert row(play.read()).contrast == contrast
+
+
+def test_a_fallback_model_does_not_dilute_a_prompt(tmp_path):
+    play = Play(tmp_path, prompt="p2", routes={"candidate": {"modelRoute": "gpt-4o", "promptVersion": "p2"}})
+    for day, unit, variation, rate in better(play):
+        fell_back = bool(play.rng.random() < 0.6)
+        play.call(
+            day,
+            unit,
+            variation,
+            rate,
+            ran={"fallbackUsed": fell_back, "modelRoute": "other" if fell_back else "gpt-4o"},
+        )
+    result = play.read()
+    assert (row(result).contrast, result.proposal) == (1, "expand")
+
+
+def test_exposures_that_do_not_say_what_ran_leave_the_route_unchecked(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 5, 2_000, gain=0.2, ran=dict.fromkeys(["modelRoute", "promptVersion", "retrievalProfile"]))
+    result = play.read()
+    assert (result.proposal, result.proofs[1].status) == ("expand", "shown")
+    assert result.proofs[1].text == "The route is unchecked, since candidate's exposures do not say what ran."
+
+
+@pytest.mark.parametrize(("idle", "step"), [((5, 6, 12, 13), "make_default"), (range(3, 9), "keep_control")])
+def test_nights_and_weekends_count_for_the_minimum_days_but_no_long_break(tmp_path, idle, step):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
+    for day in (day for day in range(16) if day not in idle):
+        play.traffic(day + 0.35, day + 0.75, 150, gain=0.2)
+    assert play.read().next_step == step
+
+
+@pytest.mark.parametrize(("solved", "lead"), [(0.8, "that lead is shown"), (0.701, "that lead may be chance")])
+def test_of_two_winners_the_better_one_becomes_the_default(solved, lead):
+    states = "  states: [{state: ab, from: 2026-06-08T00:00:00Z}, {state: decision, from: 2026-06-17T00:00:00Z}]\n"
+    result = readout(observation({"small": BETTER, "large": {"solved": solved}}, units=100_000, more=states))
+    assert result.next_steps == {"small": "keep_control", "large": "make_default"}
+    assert words.headline(result) == "Make large the default"
+    assert lead in words.summary(result)
+
+
+def test_the_forecast_counts_the_variance_of_a_noisy_candidate():
+    observed = in_state("ab", BETTER, units=20_000)
+    control, candidate = pair = observed.trials["candidate"].metrics["refunds"].overall
+    noisy = replace(candidate, arm=Arm(candidate.arm.count, candidate.arm.value, 10 * control.arm.variance))
+    refunds = row(readout(with_metric(observed, "refunds", overall=pair._replace(candidate=noisy))), "refunds")
+    assert refunds.verdict == "open"
+    assert refunds.ready_at > observed.as_of + timedelta(days=14)
+
+
+def test_the_forecast_counts_a_difference_that_keeps_a_metric_open():
+    observed = in_state("ab", BETTER | {"refunds": 0.109}, margins={"refunds": 0.01})
+    assert row(readout(observed), "refunds").ready_at > observed.as_of + timedelta(days=14)
+
+
+@pytest.mark.parametrize(
+    ("candidate", "findings", "step", "headline"),
+    [
+        (BETTER, {}, "expand", "Expand candidate"),
+        (EQUAL, {}, "keep_control", "The imported test shows no winner"),
+        (BETTER, {"unused_columns": ["The column x differs."]}, None, "No recommendation yet"),
+        (WORSE, {"unused_columns": ["The column x differs."]}, "roll_back", "Roll back candidate"),
+        (WORSE, {"open_questions": ["Is more solved better?"]}, None, "No recommendation yet"),
+    ],
+)
+def test_an_imported_test_is_finished_and_no_guess_decides_it(candidate, findings, step, headline):
+    result = readout(replace(in_state("ab", candidate), imported=ImportFindings(**findings)))
+    assert (result.next_step, words.headline(result)) == (step, headline)
+    assert (row(result).cause == "guessed") == ("open_questions" in findings)
+
+
+def test_an_imported_test_says_how_many_units_it_would_have_needed():
+    result = readout(replace(in_state("ab", BETTER, units=1_000), imported=ImportFindings()))
+    assert {unknown.known for unknown in words.unknowns(result)} == {"with about 31,000 units"}
