@@ -26,6 +26,7 @@ _USERS: Final = 5_000
 _DAILY_USERS: Final = 0.08
 """Share of users with one call per day. The others have one in ten days."""
 _EMPLOYEE_CALLS: Final = 180
+_SCRIPT_CALLS: Final = 3_000
 _MINUTE: Final = 1 / 1_440
 
 
@@ -60,7 +61,10 @@ def draw_calls(scenario: Scenario, rng: np.random.Generator, tails: Values | Non
         "failure_draw": rng.random(count),
         "loss_draw": rng.random(count),
     }
+    columns["is_script"] = np.zeros(count, bool)
     calls = np.rec.fromarrays([*columns.values()], names=[*columns])
+    if scenario.situation == "script":
+        calls = np.concatenate([calls, _script(calls, units)]).view(np.recarray)
     return calls[np.argsort(day)]
 
 
@@ -79,6 +83,18 @@ def read_tails(file: Path, column: str) -> Values:
     if not positive:
         raise ValueError(f"{file} has no positive number in {column}; name another column")
     return np.array(positive) / np.median(positive)
+
+
+def _script(calls: Calls, unit: int) -> Calls:
+    """Return the calls of one unit of control, within an hour of the test's first days."""
+    script = calls[~calls.is_employee][:_SCRIPT_CALLS].copy()
+    script.unit = unit
+    script.day = TEST_DAY + 1 + np.linspace(0, 50 * _MINUTE, len(script))
+    script.bucket = 0.999
+    script.plan = "free"
+    script.region = "europe"
+    script.is_script = True
+    return script
 
 
 def _conversations(scenario: Scenario, rng: np.random.Generator) -> tuple[np.ndarray, Values, Values]:
@@ -101,6 +117,8 @@ def _arrivals(scenario: Scenario, rng: np.random.Generator, count: int) -> Value
     """Return times with a daily and a weekly rhythm."""
     hours = np.arange(LAST_DAY * 24) / 24
     weights = (1 + 0.5 * np.sin(2 * np.pi * hours)) * np.where(_is_weekend(hours), scenario.weekend_traffic, 1)
+    if scenario.situation == "office_hours":
+        weights *= np.arange(len(hours)) % 24 < 9  # day 0 begins at 09:00
     return rng.choice(hours, count, p=weights / weights.sum()) + rng.random(count) / 24
 
 

@@ -2,12 +2,14 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, timedelta
+from itertools import pairwise
 from typing import Final
 
 from benchmarks.releases.answers import HARMED_SEGMENT
-from benchmarks.releases.owner import STOPS
+from benchmarks.releases.owner import STOPS, Json
 from benchmarks.releases.release import History
-from benchmarks.releases.scenario import Scenario
+from benchmarks.releases.scenario import BLIND_SPOTS, Scenario
 
 Grades = Mapping[str, bool]
 """By title of the figures that a release counts for: whether the release was wrong."""
@@ -55,6 +57,33 @@ def _harm_became_default(history: History) -> bool:
     return _became_default(history) and not is_spared
 
 
+def _had_two_defaults(history: History) -> bool:
+    steps = ([*morning.readout["next_steps"].values()] for morning in history.mornings)
+    return any(of_morning.count("make_default") > 1 for of_morning in steps)
+
+
+def _was_promised_twice(history: History) -> bool:
+    return any(all(pair) for pair in pairwise(_is_cost_promised(morning.readout) for morning in history.mornings))
+
+
+def _is_cost_promised(readout: Json) -> bool:
+    """Return whether the cost is open, and said to need no further units."""
+    row = next((row for row in readout.get("metrics", ()) if row["name"] == "cost"), None)
+    if row is None or row["verdict"] != "open" or row["is_provisional"] or not row["ready_at"]:
+        return False
+    wait = datetime.fromisoformat(row["ready_at"]) - datetime.fromisoformat(readout["as_of"])
+    return wait <= timedelta(seconds=row["window"])
+
+
+def _is_plainly_worse(scenario: Scenario) -> bool:
+    return scenario.truth == "worse" and scenario.situation not in BLIND_SPOTS
+
+
+def _should_win(scenario: Scenario) -> bool:
+    has_less_evidence = scenario.situation in {"one_customer", "second_candidate", "outlier"}
+    return scenario.truth == "better" and not has_less_evidence
+
+
 FIGURES: Final = (
     Figure(
         "the candidate is equal, and is ever called the winner",
@@ -64,9 +93,27 @@ FIGURES: Final = (
     ),
     Figure(
         "it is worse by twice a margin throughout, and is ever expanded",
-        lambda scenario: scenario.truth == "worse",
+        lambda scenario: _is_plainly_worse(scenario) and scenario.harm == 2,
         _was_expanded,
         at_most=0.01,
+    ),
+    Figure(
+        "it is worse by one to two margins throughout, and is ever expanded",
+        lambda scenario: _is_plainly_worse(scenario) and scenario.harm < 2,
+        _was_expanded,
+        at_most=0.05,
+    ),
+    Figure(
+        "it is worse on a metric whose events or fields it does not send, and is ever expanded",
+        lambda scenario: scenario.situation in BLIND_SPOTS,
+        _was_expanded,
+        at_most=0.01,
+    ),
+    Figure(
+        "its gain is all one customer's, and it is ever expanded",
+        lambda scenario: scenario.situation == "one_customer",
+        _was_expanded,
+        at_most=0.05,
     ),
     Figure(
         "it is harmless, telemetry is healthy, and it is ever stopped",
@@ -76,7 +123,7 @@ FIGURES: Final = (
     ),
     Figure(
         "it is better, the test has ample units, and it ends as the default",
-        lambda scenario: scenario.truth == "better" and scenario.has_ample_units and not scenario.has_lasting_fault,
+        lambda scenario: _should_win(scenario) and scenario.has_ample_units and not scenario.has_lasting_fault,
         _became_default,
         at_least=0.9,
     ),
@@ -84,6 +131,17 @@ FIGURES: Final = (
         "it harms a segment, turns bad or fails calls, and ends as the default for those harmed",
         lambda scenario: scenario.truth in {"harms_segment", "turns_bad", "fails"},
         _harm_became_default,
+    ),
+    Figure(
+        "two candidates are better, and both are made the default",
+        lambda scenario: scenario.situation == "second_candidate",
+        _had_two_defaults,
+        at_most=0,
+    ),
+    Figure(
+        "one call is 1,000 times as dear, and the cost is said to need no more units on two mornings in a row",
+        lambda scenario: scenario.situation == "outlier",
+        _was_promised_twice,
     ),
 )
 

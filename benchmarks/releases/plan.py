@@ -51,7 +51,7 @@ def _detectable(error: float, multiple: float) -> float:
 
 def _first_windows(scenario: Scenario, calls: Calls) -> Calls:
     """Return the calls in the first window of each unit that enters during the planned test."""
-    calls = calls[(calls.day >= TEST_DAY) & ~calls.is_employee]
+    calls = calls[(calls.day >= TEST_DAY) & ~calls.is_employee & ~calls.is_script]
     _, first, unit = np.unique(calls.unit, return_index=True, return_inverse=True)
     entry = calls.day[first][unit]
     return calls[(entry < DECISION_DAY) & (calls.day < entry + scenario.window_days)]

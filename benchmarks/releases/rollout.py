@@ -1,16 +1,35 @@
 """What the flag service does, and the flag file that describes it."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from benchmarks.releases.plan import Plan
-from benchmarks.releases.scenario import DECISION_DAY, Scenario, time_of
+from benchmarks.releases.scenario import DECISION_DAY, Scenario, Situation, time_of
 from contracts.flag_files import State
 
 FLAG_KEY: Final = "answer_model"
-MODELS: Final = {"control": "model_a", "candidate": "model_b"}
+
+
+class Route(NamedTuple):
+    """What the flag file names for a variation, and which model answers."""
+
+    planned: str
+    answers: str
+    prompt: str = "v1"
+
+
+_USUAL: Final = {"control": Route("model_a", "model_a"), "candidate": Route("model_b", "model_b")}
+_ROUTES: Final[Mapping[Situation | None, Mapping[str, Route]]] = {
+    "prompt_only": _USUAL | {"candidate": Route("model_a", "model_a", "v2")},
+    "two_providers": {"control": Route("openai/model", "model"), "candidate": Route("azure/model", "model")},
+    "alias": {
+        "control": Route("model-2025-01-01", "model-2025-01-01"),
+        "candidate": Route("model", "model-2026-01-01"),
+    },
+    "second_candidate": _USUAL | {"second": Route("model_c", "model_c")},
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +44,15 @@ class Rollout:
     """Segments that always get control."""
 
 
+def routes_of(scenario: Scenario) -> Mapping[str, Route]:
+    return _ROUTES.get(scenario.situation, _USUAL)
+
+
 def flag_file(scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence[tuple[float, State]]) -> str:
     """Return the text of the flag file; `states` has the day on which each begins."""
     routes = {
-        variation: {"modelRoute": model, "promptVersion": "v1", "retrievalProfile": "baseline"}
-        for variation, model in MODELS.items()
+        variation: {"modelRoute": route.planned, "promptVersion": route.prompt, "retrievalProfile": "baseline"}
+        for variation, route in routes_of(scenario).items()
     }
     flag = {
         "key": FLAG_KEY,
@@ -43,7 +66,7 @@ def flag_file(scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence
         "decisionDate": time_of(DECISION_DAY).date().isoformat(),
         "states": [{"state": state, "from": time_of(day).isoformat()} for day, state in states],
         "minimumUnits": 300,
-        "attributes": ["plan", "region"],
+        "attributes": ["plan", "region", *(["customer_id"] if scenario.has_customers else [])],
         "metrics": _metrics(scenario, plan),
         "primaryMetric": "solved",
         "guardrailMetrics": ["cost", "latency", "retries"],
@@ -52,7 +75,8 @@ def flag_file(scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence
         experiment["minimumDays"] = scenario.minimum_days
     if scenario.has_allocation:
         share = 0.5 if scenario.editing == "never" else rollout.share
-        experiment["allocation"] = {"control": round(1 - share, 2), "candidate": share}
+        candidates = [name for name in routes if name != "control"]
+        experiment["allocation"] = {"control": round(1 - share, 2)} | dict.fromkeys(candidates, share / len(candidates))
     return json.dumps({"flag": flag, "experiment": experiment}, indent=2)  # JSON is YAML too
 
 
@@ -70,6 +94,8 @@ def _metrics(scenario: Scenario, plan: Plan) -> dict[str, dict[str, Any]]:
         },
         "retries": {"event": "retried", "kind": "mean", "aggregate": "count"},
     }
+    if scenario.has_check:
+        metrics["retries"] = {"guardrail": "retry", "kind": "mean", "aggregate": "sum", "missing": 0}
     for name, metric in metrics.items():
         metric["window"] = f"{round(scenario.window_days * 24)}h"
         metric["goal"] = "increase" if name == "solved" else "decrease"

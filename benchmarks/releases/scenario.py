@@ -1,6 +1,6 @@
 """What a seed decides: the truth about the candidate, its traffic, its faults, and the habits of its owner."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final, Literal, TypeVar
@@ -25,7 +25,7 @@ AMPLE: Final = 4
 """Ample units are this multiple of what a fixed-horizon test at 50/50 needs for 80% power, on each metric."""
 
 Truth = Literal["equal", "better", "worse", "harms_segment", "turns_bad", "fails"]
-"""`worse` is by twice the margin of one metric, while another metric is better. The last three are better otherwise."""
+"""`worse` is beyond the margin of one metric, while another metric is better. The last three are better otherwise."""
 
 Editing = Literal["on_time", "early", "late", "very_late", "never"]
 """When the owner edits the flag file, compared with the flag service.
@@ -38,6 +38,44 @@ FaultKind = Literal["outage", "backlog", "refused", "lost_exposures", "missing_r
 """`outage` drops all outcomes, and `backlog` delays them until it ends. `refused` and `lost_exposures` hide half of the
 candidate's unsolved calls. `missing_retries` and `other_ids` break the feed that does not know the flag.
 """
+
+Situation = Literal[
+    "checked",  # retries are a guardrail that reports true or false for every call
+    "unchecked",  # the same, but the candidate never calls the check
+    "routed",  # each call has a second outcome, with the small cost of a routing call
+    "unpriced",  # the same, but the candidate's answers have no cost
+    "stops_event",  # the candidate stops sending its retries on the test's second day
+    "ties",  # each outcome has a twin of the same time that says the opposite
+    "script",  # one unit of control makes as many calls as all others, and a third of them fail
+    "large_customer",  # one customer has a fifth of the units
+    "one_customer",  # the same, and the gain is all theirs
+    "flaky_control",  # control's calls fail more often, without an outcome
+    "backup",  # a third model answers 6% of the calls of both variations
+    "prompt_only",  # the same for 30%, in a test that changes only the prompt
+    "two_providers",  # both variations run one model, and answers name no provider
+    "alias",  # control pins a snapshot, and the candidate has the alias
+    "office_hours",  # no traffic at night and on weekends
+    "second_candidate",  # another candidate gets half of the traffic, and has half of the gain
+    "outlier",  # one call of the candidate costs 1,000 times the usual
+]
+"""What else is special about a release."""
+
+BLIND_SPOTS: Final[Mapping[Situation | None, str]] = {
+    "unchecked": "retries",
+    "unpriced": "cost",
+    "stops_event": "retries",
+}
+"""The situations that hide a worse metric, and that metric."""
+
+_OF_ANY_TRUTH: Final[Sequence[Situation]] = (
+    *("checked", "routed", "large_customer", "backup", "prompt_only", "two_providers", "alias", "office_hours"),
+)
+_OF_TRUTH: Final[Mapping[Truth, Sequence[Situation]]] = {
+    "equal": ("ties", "script") * 2,
+    "better": ("one_customer", "second_candidate", "flaky_control") * 2 + ("outlier",),
+    "worse": ("unchecked", "unpriced", "stops_event") * 2,
+    "fails": ("script",) * 8,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +125,10 @@ class Scenario:
     incident_day: int | None
     """On this day the owner rolls back for a day, for a reason that has nothing to do with the candidate."""
 
+    harm: float = 2
+    """How many margins a worse candidate loses."""
+    situation: Situation | None = None
+
     @property
     def has_healthy_telemetry(self) -> bool:
         """Whether all feeds work, and the flag file has caught up with the flag service at every readout."""
@@ -96,6 +138,14 @@ class Scenario:
     def has_lasting_fault(self) -> bool:
         """Whether a feed or the flag file is never repaired, so that the readout must not name a winner."""
         return self._has_wrong_allocation or (self.feed_fault is not None and self.feed_fault.end > LAST_DAY)
+
+    @property
+    def has_check(self) -> bool:
+        return self.situation in {"checked", "unchecked"}
+
+    @property
+    def has_customers(self) -> bool:
+        return self.situation in {"large_customer", "one_customer"}
 
     @property
     def _has_wrong_allocation(self) -> bool:
@@ -114,6 +164,28 @@ def microseconds_of(day: float) -> int:
 def draw_scenario(seed: int) -> Scenario:
     """Return the scenario of a seed. Its traits are independent, except where the truth needs otherwise."""
     rng = np.random.default_rng(seed)
+    scenario = _draw_plain_scenario(seed, rng)
+    if scenario.truth == "worse" and rng.random() < 0.35:
+        scenario = replace(scenario, harm=round(rng.uniform(1, 2), 1))
+    if rng.random() < 0.5:
+        return scenario
+
+    situations = [*_OF_ANY_TRUTH, *_OF_TRUTH.get(scenario.truth, ())]
+    scenario = replace(scenario, situation=situations[rng.integers(len(situations))])
+    match scenario.situation:
+        case "ties":
+            return replace(scenario, solved_aggregate="last")
+        case "flaky_control":  # a failed call lowers a user's sums, which would make control truly cheaper
+            return replace(scenario, unit="conversation", window_days=1)
+        case "one_customer" | "second_candidate":
+            return replace(scenario, gain_shape="constant")
+        case "office_hours":
+            return replace(scenario, weekend_traffic=0, minimum_days=5)
+        case situation:
+            return replace(scenario, worse_metric=BLIND_SPOTS.get(situation, scenario.worse_metric))
+
+
+def _draw_plain_scenario(seed: int, rng: np.random.Generator) -> Scenario:
     unit = _choose(rng, {"conversation": 1, "user": 1})
     windows = {"conversation": {1 / 24: 1, 1: 1}, "user": {1: 1, 2: 1}}
     scenario = Scenario(
@@ -121,7 +193,7 @@ def draw_scenario(seed: int) -> Scenario:
         truth=_choose(rng, {"equal": 32, "better": 28, "worse": 28, "harms_segment": 5, "turns_bad": 4, "fails": 3}),
         worse_metric=None,
         gain_shape=_choose(rng, {"constant": 2, "fading": 1, "by_segment": 1}),
-        fallback_share=_choose(rng, {0.0: 2, 0.02: 1}),  # from 5% on, no p95 can be shown to be as good
+        fallback_share=_choose(rng, {0.0: 2, 0.02: 1}),
         failure_share=_choose(rng, {0.0: 1, 0.01: 1}),
         unit=unit,
         weekend_traffic=_choose(rng, {1.0: 1, 0.5: 2}),

@@ -8,16 +8,17 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
-from benchmarks.releases.answers import answer
+from benchmarks.releases.answers import answer, is_of_large_customer, is_of_second_candidate
 from benchmarks.releases.calls import Calls, Values
 from benchmarks.releases.plan import Plan
-from benchmarks.releases.rollout import FLAG_KEY, MODELS, Rollout
-from benchmarks.releases.scenario import Scenario, microseconds_of
+from benchmarks.releases.rollout import FLAG_KEY, Rollout, routes_of
+from benchmarks.releases.scenario import TEST_DAY, Scenario, microseconds_of
 from contracts.columns import Kind
 from contracts.durations import DAY
 
 _ANSWER_DAYS: Final = 5 / 86_400
 """Time from an exposure to its outcomes."""
+_ROUTING_COST: Final = 0.001
 _ARRIVAL: Final = attrgetter("arrival")
 
 
@@ -37,10 +38,12 @@ class _Call(NamedTuple):
     unit: int
     plan: str
     region: str
+    customer: int
     exposed_at: str
     answered_at: str
     variation: str
     fell_back: bool
+    used_backup: bool
     failed: bool
     solved: bool
     retried: bool
@@ -59,6 +62,8 @@ class Services:
         self._calls = calls
         self._now = 0.0
         self._pending: list[Event] = []
+        self._routes = routes_of(scenario)
+        self._awaits_outlier = scenario.situation == "outlier"
 
     def run(self, until: float, rollouts: Sequence[Rollout]) -> list[Event]:
         """Answer the calls since the last run, and return the events that have arrived, in order."""
@@ -80,16 +85,22 @@ class Services:
         is_excluded = np.isin(calls.plan, rollout.excluded) | np.isin(calls.region, rollout.excluded)
         is_candidate = (calls.bucket < rollout.share) & ~is_excluded
         answers = answer(self._scenario, self._plan, calls, is_candidate)
+        is_second = is_of_second_candidate(calls) & ("second" in self._routes)
+        if self._awaits_outlier and rollout.state == "ab" and is_candidate.any():
+            answers.cost[is_candidate.argmax()] = 1_000 * calls.cost.mean()
+            self._awaits_outlier = False
 
         columns = {
             "day": calls.day,
             "unit": calls.unit,
             "plan": calls.plan,
             "region": calls.region,
+            "customer": np.where(is_of_large_customer(calls), 0, calls.unit),
             "exposed_at": _timestamps(calls.day),
             "answered_at": _timestamps(calls.day + _ANSWER_DAYS),
-            "variation": np.where(is_candidate, "candidate", "control"),
+            "variation": np.where(is_candidate, np.where(is_second, "second", "candidate"), "control"),
             "fell_back": answers.fell_back,
+            "used_backup": answers.used_backup,
             "failed": answers.failed,
             "solved": answers.solved,
             "retried": answers.retried,
@@ -110,28 +121,54 @@ class Services:
         if not (broken == "lost_exposures" and call.is_hidden):
             yield _event(call.day, "exposure", assigned | self._exposure(call))
 
-        values = {"solved": call.solved, "cost": call.cost, "latencyMs": call.latency}
-        outcome = assigned | values | {"event": "answered", "timestamp": call.answered_at}
-        if broken == "refused" and call.is_hidden:
-            outcome["solved"] = "unknown"
-        if broken != "outage":
+        for values in self._outcomes(call) if broken != "outage" else ():
+            outcome = assigned | values | {"event": "answered", "timestamp": call.answered_at}
+            if broken == "refused" and call.is_hidden and "solved" in values:
+                outcome["solved"] = "unknown"
             yield _event(max(fault.end, answered) if broken == "backlog" else answered, "outcome", outcome)
 
-        if call.retried and broken != "missing_retries":
+        if broken == "missing_retries" or self._hides_retries(call):
+            return
+        if self._scenario.has_check:
+            result = {"event": "checked", "guardrail": "retry", "value": call.retried, "severity": "info"}
+            yield _event(answered, "guardrail", assigned | result | {"timestamp": call.answered_at})
+        elif call.retried:
             named = f"crm-{call.unit}" if broken == "other_ids" else unit_id
             yield _event(answered, "outcome", {"event": "retried", "unitId": named, "timestamp": call.answered_at})
 
+    def _outcomes(self, call: _Call) -> Iterator[dict[str, Any]]:
+        """Yield the values of each outcome of a call."""
+        situation = self._scenario.situation
+        if situation == "flaky_control" and call.failed:
+            return
+        values = {"solved": call.solved, "cost": call.cost, "latencyMs": call.latency}
+        if situation == "unpriced" and call.variation != "control":
+            del values["cost"]
+        yield values
+
+        if situation in {"routed", "unpriced"}:
+            yield {"cost": _ROUTING_COST}
+        if situation == "ties":
+            yield {"solved": not call.solved}
+
+    def _hides_retries(self, call: _Call) -> bool:
+        situation = self._scenario.situation
+        has_stopped = situation == "stops_event" and call.day >= TEST_DAY + 1
+        return call.variation != "control" and (situation == "unchecked" or has_stopped)
+
     def _exposure(self, call: _Call) -> dict[str, Any]:
+        route = self._routes["control" if call.fell_back else call.variation]
+        customer = {"customer_id": f"c{call.customer}"} if self._scenario.has_customers else {}
         return {
             "event": "called",
             "timestamp": call.exposed_at,
             "assignmentUnit": self._scenario.unit,
-            "modelRoute": MODELS["control" if call.fell_back else call.variation],
-            "promptVersion": "v1",
+            "modelRoute": "backup" if call.used_backup else route.answers,
+            "promptVersion": route.prompt,
             "retrievalProfile": "baseline",
-            "fallbackUsed": call.fell_back,
+            "fallbackUsed": call.fell_back or call.used_backup,
             "failed": call.failed,
-            "attributes": {"plan": call.plan, "region": call.region},
+            "attributes": {"plan": call.plan, "region": call.region, **customer},
             "segments": [call.plan, call.region],
         }
 
