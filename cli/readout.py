@@ -58,8 +58,10 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 
 def _read_lake(flag: str, experiment: str | None) -> "Observed":
     from operations.local_flag import local_flag_file  # noqa: PLC0415
+    from pipeline.allocator import hold_memory  # noqa: PLC0415
     from readout.lake import observe  # noqa: PLC0415
 
+    hold_memory()
     settings = load()
     local = local_flag_file(settings.flags, settings.lake, flag)
     with slow_progress() as progress:

@@ -31,6 +31,8 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
 }
 """What programs act on. The other steps have no proposal."""
 
+_NO_METRIC: Final[Sequence[str | None]] = [None]
+
 _HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
 """What shows harm without a comparison."""
 
@@ -81,7 +83,7 @@ def reasons_of(assessment: Assessment, objections: Iterable[Objection]) -> list[
     return [
         ReasonRow(name, objection.rule, metric, str(objection))
         for objection in objections
-        for metric in [*objection.metrics] or [None]
+        for metric in objection.metrics or _NO_METRIC
     ]
 
 

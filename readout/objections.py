@@ -76,7 +76,7 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "Non-inferiority on {metrics} cannot be shown because each {unit} meets both variations: the contrast between "
         "the routes that ran is {contrast:share}, and it needs {needed:share}.",
     ),
-    # Evidence: records
+    # Evidence, of records
     "unaccounted": Wording(
         "accounted", "Records are missing from the account, so the figures may be wrong: run evidence verify."
     ),
@@ -88,7 +88,7 @@ CAUSES: Final[Mapping[str, Wording]] = {
     "many_skips": Wording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again."),
     "gap": Wording("gap", "Records of {share:share} of the time were lost: see the view gaps."),
     "unused_column": Wording("import", "{text}"),
-    # Evidence: values that all variations lack
+    # Evidence, of values that all variations lack
     "lost_field": Wording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
     ),
@@ -108,7 +108,7 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "No row joins for {metrics} of units from {since:moment} UTC on, though rows have come; one has the ID {id!r}.",
     ),
     "uncovered": Wording("coverage", "The source of {metrics} covers only {share:share} of the units."),
-    # Evidence: values that one variation lacks
+    # Evidence, of values that one variation lacks
     "lacks_events": Wording(
         "unfit", "No event for {metrics} has come from {variation}, though others have some: is it still published?"
     ),
@@ -119,8 +119,8 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     "lacks_reports": Wording(
         "unfit",
-        "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The others "
-        "would count as harmless.",
+        "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The "
+        "others would count as harmless.",
         "Run the check for all variations alike.",
     ),
     "lacks_fields": Wording(
@@ -163,7 +163,8 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     "severe_issues": Wording(
         "rollback_rule",
-        "{count} severe issues hold {candidate} until its route changes, or until: evidence signals ack {id} --why TEXT.",
+        "{count} severe issues hold {candidate} until its route changes, or until: evidence signals ack {id} "
+        "--why TEXT.",
     ),
     "rule_fired": Wording("rollback_rule", "A rollback rule has fired for {candidate}."),
     "telemetry": Wording("rollback_rule", "Telemetry is missing: see evidence signals."),

@@ -31,14 +31,12 @@ def of_variation(readout: FullReadout, name: str) -> list[str]:
 
     if readout.compared_state != "ab" and "worse" not in rules:
         return texts
-    if step == "roll_back":
+    if step == "roll_back" or "lead" in rules:
         return [*_of_metrics(rows), *texts]
     if step in {"continue", "resume"} and "minimum_units" in rules:
         return texts
     if step == "pause" and "worse" not in rules:
         return texts
-    if "lead" in rules:
-        return [*_of_metrics(rows), *texts]
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
         return [

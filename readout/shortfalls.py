@@ -136,7 +136,8 @@ class _Side:
         """Return whether the source also reports the absence of harm, so that its silence says nothing."""
         reports_every_unit = self.metric.goal == "decrease" and read_share >= EXPECTED_SHARE
         is_mostly_cleared = 2 * self.other.cleared > self.other.read
-        return is_mostly_cleared and (self._reads_guardrail or reports_every_unit)
+        has_conditions = isinstance(self.metric, Metric) and bool(self.metric.where)  # harm of another kind counts as 0
+        return is_mostly_cleared and (reports_every_unit or (self._reads_guardrail and not has_conditions))
 
     def _shortfall(self, lack: Lack, shares: tuple[float, float], up: float, down: float) -> Shortfall:
         return Shortfall(lack, self.is_candidate, shares, up, down)

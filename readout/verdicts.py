@@ -1,6 +1,5 @@
-"""Judges one metric of a candidate. The first guard that applies gives the verdict and its cause; nothing changes it."""
+"""Judges one metric of a candidate. The first guard that applies gives the verdict and its cause, for good."""
 
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
@@ -70,7 +69,7 @@ def judge(
     metric: Metric | Ratio,
     seen: MetricSeen,
     standard: Standard,
-    circumstances: Circumstances = Circumstances(),  # noqa: B008 - immutable
+    circumstances: Circumstances = Circumstances(),
     final: Standard | None = None,
 ) -> Judgement:
     """Judge a metric by the sequential test, or by the final analysis if that is due and shows more."""
@@ -100,7 +99,7 @@ class _Analysis:
     circumstances: Circumstances
 
     def judge(self) -> Judgement:
-        guards: Sequence[Callable[[], Ruling | None]] = (
+        guards = (
             self._unusable,
             self._harm,
             self._no_values,

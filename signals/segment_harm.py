@@ -273,7 +273,7 @@ class _Test(NamedTuple):
 
 
 class _Estimate(NamedTuple):
-    """The values of control and of a variation, and how far their difference may be below and above the observed one."""
+    """The values of control and of a variation, and how far down and up their difference may be off."""
 
     control: float = 0.0
     value: float = 0.0

@@ -66,19 +66,19 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if not has_value.any():
         return Sample(None, units, read, 0.0)
 
-    due_weight = float(_only(weights, is_due).sum())
+    due_weight = _dot(weights, is_due) if min(read, np.count_nonzero(has_value)) < units else 1.0
     sample = Sample(
         arm=None,
         units=units,
         read=read,
-        known=1.0 if np.count_nonzero(has_value) == units else float(weights[has_value].sum()) / due_weight,
+        known=1.0 if np.count_nonzero(has_value) == units else _dot(weights, has_value) / due_weight,
         cleared=int(np.count_nonzero(is_read & (total == 0))),
     )
-    if read < units and values.unanswered is not None:
+    if read < units and values.unanswered is not None and values.unanswered[rows].any():
         has_failed = is_due & ~is_read & (values.unanswered[rows] > 0)
         sample = replace(sample, failed=float(weights[has_failed].sum()) / due_weight)
     if values.lacking is not None:
-        sample = replace(sample, lacking=_mean_of_known(values.lacking[rows], has_value))
+        sample = replace(sample, lacking=_mean_lacking(values.lacking[rows], has_value, is_read))
 
     weights, total = _only(weights, has_value), _only(total, has_value)
     may_be_negative = bool(total.min() < 0)
@@ -105,9 +105,12 @@ def _only(column: Floats, is_kept: Booleans) -> Floats:
     return column if is_kept.all() else column[is_kept]
 
 
-def _mean_of_known(shares: npt.NDArray[np.float32], is_counted: Booleans) -> float:
-    known = shares[is_counted & ~np.isnan(shares)]
-    return round(float(known.mean(dtype=float)), 6) if len(known) else 0.0
+def _mean_lacking(shares: npt.NDArray[np.float32], has_value: Booleans, is_read: Booleans) -> float:
+    """Return the mean of these shares among the units that have a value and any event."""
+    is_lacking = has_value & (shares > 0)
+    if not is_lacking.any():
+        return 0.0
+    return round(float(shares[is_lacking].sum(dtype=float)) / np.count_nonzero(is_lacking | is_read), 6)
 
 
 def _effective_size(weights: Floats) -> float:
@@ -166,5 +169,5 @@ def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:
     return Arm(count, reach.value, float(np.nan_to_num(count * np.square(max(reach.down, reach.up) / 2))))
 
 
-def _dot(one: Floats, other: Floats) -> float:
+def _dot(one: Floats, other: Floats | Booleans) -> float:
     return float(np.einsum("i,i", one, other))  # BLAS would start threads, which compete with DuckDB's

@@ -87,7 +87,7 @@ def _missing_records(assessment: Assessment) -> Iterator[Objection]:
         yield assessment.objection("unused_column", text=text)
 
 
-def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:
+def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:  # noqa: PLR0911 - one per cause
     """Return the objection for the cause of a metric's verdict, if that is a fault of its values."""
     ruling, comparison, _ = assessment.judgements[metric.name]
     coverage = assessment.trial.metrics[metric.name].coverage

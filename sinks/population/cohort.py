@@ -49,7 +49,7 @@ class Values:
     calls: pa.ListArray | None = None
     """The single values of a metric that compares calls, if a quantile or a view needs them."""
     lacking: npt.NDArray[np.float32] | None = None
-    """The share of the unit's events that lack the metric's field; NaN without events. None if that does not matter."""
+    """The share of the unit's events that lack the metric's field. None if that does not matter."""
     unanswered: Integers | None = None
     """How many of the unit's calls failed or were cancelled."""
 
@@ -179,7 +179,7 @@ class Cohort:
         return Minutes.of(*(group.entered_at for group in self.groups))
 
     def _find_uncovered(self, metric: Metric, values: Both[Values]) -> tuple[list[Span], Both[int | None]]:
-        """Return the entry times for which a source has no rows though it should, and when it stopped for one variation."""
+        """Return the entry times for which a source lacks rows, and since when it has none for one variation."""
         units, rows = np.zeros((2, 2, len(self._minutes.starts)), np.int64)
         for side, (group, own) in enumerate(zip(self.groups, values, strict=True)):
             units[side] = self._minutes.count(group.entered_at, own.is_due)

@@ -139,7 +139,10 @@ def _in_order(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[st
     """Sort the columns. Empties `unordered` on the way, so that few columns exist twice."""
 
     def sort(name: str) -> Any:  # noqa: ANN401 - the type depends on the column
-        column = _take(_as_array(unordered.pop(name)), order)
+        column = _as_array(unordered.pop(name))
+        if isinstance(column, np.ndarray) and len(column) and column.min() == column.max():
+            return np.broadcast_to(column[:1].copy(), len(column))  # most incidents never occur
+        column = _take(column, order)
         pa.default_memory_pool().release_unused()
         return column
 

@@ -28,17 +28,17 @@ histories AS (
         entry,
         bit_or(if(is_within, 0::UTINYINT, scopes)) AS earlier_scopes,
         bit_or(1::BIGINT << variation % 63) AS variations_met,
-        count_if(is_within)::INTEGER AS calls,
-        count_if(is_within AND (failed OR cancelled))::INTEGER AS unanswered,
-        count_if(is_within AND fell_back)::INTEGER AS fallbacks,
+        count(nullif(is_within, false))::INTEGER AS calls,
+        count(nullif(is_within AND (failed OR cancelled), false))::INTEGER AS unanswered,
+        count(nullif(is_within AND fell_back, false))::INTEGER AS fallbacks,
         (max(age) // 1000000)::INTEGER AS active_seconds,
         bool_or(is_within AND failed) AS failed,
         bool_or(is_within AND cancelled) AS cancelled,
         bool_or(is_within AND has_drifted) AS route_drift,
         bool_or(is_within AND has_crossed) AS crossover
-        {% for route in range(query.variations | length) %}{% for window in windows %}
-        , avg(if(is_within AND age < {{ window }}, 100 * (routes >> {{ route }} & 1), NULL))::UTINYINT AS ran_{{ route }}_{{ window }}
-        {% endfor %}{% endfor %}
+        {% for route, window in routes_and_windows %}
+        , avg(if(is_within AND age < {{ window }}, 100 * (routes >> {{ route }} & 1), NULL)::FLOAT)::UTINYINT AS ran_{{ route }}_{{ window }}
+        {% endfor %}
     FROM paired_calls
     GROUP BY entry
 ),

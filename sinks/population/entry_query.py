@@ -1,8 +1,10 @@
 """Runs the query of entries: reads calls and readings from the lake once, and reduces them slice by slice."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import product
 from tempfile import SpooledTemporaryFile
 from typing import IO, Final
 
@@ -20,8 +22,9 @@ from sinks.query.templates import render
 Progress = Callable[[str, float | None], None]
 """Takes the name of the current step, and the share of it that is done if that is known."""
 
-_BATCH: Final = 131_072  # rows
-_IN_MEMORY: Final = 64 * 2**20  # bytes of slices; more go to a temporary file
+_THREADS: Final = 2  # slices at a time
+_BATCH: Final = 250_000  # rows
+_IN_MEMORY: Final = 16 * 2**20  # bytes of slices; more go to a temporary file
 
 
 def no_progress(step: str, share: float | None) -> None:
@@ -71,26 +74,27 @@ class EntryReader:
 
     def read(self) -> Iterator[pa.Table]:
         """Yield the rows of `entries.sql`, in at least one table."""
-        connection, history = self.connection, self.history
-        connection.register(
-            "reported_routes", reported_routes(history.contract, self.query.variations, history.traffic)
-        )
-        query = self._render("entries.sql")
-        longest_window = max(self._windows)
-
-        with SpooledTemporaryFile(_IN_MEMORY) as file:
-            calls = self._read_slices("calls.sql", file, "Reading exposures")
-            readings = self._read_slices("readings.sql", file, "Reading outcomes")
-            for number in range(self._slice_count):
+        history = self.history
+        routes = reported_routes(history.contract, self.query.variations, history.traffic)
+        self.connection.register("reported_routes", routes)
+        with (
+            SpooledTemporaryFile(_IN_MEMORY) as call_file,
+            SpooledTemporaryFile(_IN_MEMORY) as reading_file,
+            ThreadPoolExecutor(_THREADS) as pool,
+        ):
+            calls = self._read_slices("calls.sql", call_file, "Reading exposures")
+            readings = self._read_slices("readings.sql", reading_file, "Reading outcomes")
+            reduce = partial(self._reduce, self._render("entries.sql"), calls, readings)
+            for number, entries in enumerate(pool.map(reduce, range(self._slice_count)), 1):
                 self.progress("Measuring units", number / self._slice_count)
-                connection.register("calls", without_copies(calls.read(number), ["time", "variation"], longest_window))
-                connection.register(
-                    "readings", without_copies(readings.read(number), ["arrival", "checksum"], longest_window)
-                )
-                yield connection.sql(query).to_arrow_table()
+                yield entries
 
-        for name in ("reported_routes", "calls", "readings"):
-            connection.unregister(name)
+    def _reduce(self, query: str, calls: Slices, readings: Slices, number: int) -> pa.Table:
+        window = max(self._windows)
+        with self.connection.cursor() as cursor:
+            cursor.register("calls", without_copies(calls.read(number), ["time", "variation"], window))
+            cursor.register("readings", without_copies(readings.read(number), ["arrival", "checksum"], window))
+            return cursor.sql(query).to_arrow_table()
 
     def _read_slices(self, template: str, file: IO[bytes], step: str) -> Slices:
         self.progress(step, 0)
@@ -140,6 +144,8 @@ class EntryReader:
             sources=self._sources,
             columns=self.columns,
             windows=self._windows,
+            # Control's route is asked for in the flag's window alone.
+            routes_and_windows=[(0, contract.window_us), *product(range(1, len(self.query.variations)), self._windows)],
             offline=self.history.during(["offline"]),
             other_units=sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
             has_old_events=traffic.unit.where(lambda name: name is None).any(),

@@ -5,6 +5,7 @@ Units are independent, so each slice is reduced on its own. Small slices also st
 
 from collections.abc import Iterable
 from itertools import pairwise
+from threading import Lock
 from typing import IO, Final
 
 import numpy as np
@@ -13,7 +14,7 @@ import pyarrow as pa
 from sinks.formats.arrays import is_shared
 
 CALLS_PER_SLICE: Final = 200_000
-"""With 1.5 million, a call takes twice as long; with 50,000, planning the query takes a sixth of the time."""
+"""Larger slices leave the processor's cache. With smaller ones, planning the query takes over a tenth of the time."""
 
 
 class Slices:
@@ -21,6 +22,7 @@ class Slices:
 
     def __init__(self, file: IO[bytes], count: int, schema: pa.Schema) -> None:
         self._file = file
+        self._lock = Lock()
         self._schema = schema
         self._pieces: list[list[tuple[int, int]]] = [[] for _ in range(count)]  # offset and size, by slice
 
@@ -35,12 +37,14 @@ class Slices:
             self._file.write(piece)
 
     def read(self, number: int) -> pa.Table:
-        """Return the rows of a slice, once all rows are added."""
-        batches = []
-        for offset, size in self._pieces[number]:
-            self._file.seek(offset)
-            batches.append(pa.ipc.read_record_batch(pa.py_buffer(self._file.read(size)), self._schema))
-        return pa.Table.from_batches(batches, self._schema).combine_chunks()
+        """Return the rows of a slice, once all rows are added. Threads may call it at the same time."""
+        with self._lock:
+            pieces = [self._read(offset, size) for offset, size in self._pieces[number]]
+        return pa.Table.from_batches(pieces, self._schema).combine_chunks()
+
+    def _read(self, offset: int, size: int) -> pa.RecordBatch:
+        self._file.seek(offset)
+        return pa.ipc.read_record_batch(pa.py_buffer(self._file.read(size)), self._schema)
 
 
 def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:

@@ -57,7 +57,9 @@ class Column:
             if with_calls or self.metric.quantile:
                 summaries[f"{name}_calls"] = f"list({self.counted}) FILTER ({name} IS NOT NULL)"
         if needs_every_value(self.metric):
-            summaries[f"{name}_lacking"] = f"(1 - count({name}) / count({name}_reading))::FLOAT"
+            summaries[f"{name}_lacking"] = (
+                f"(count({name}_reading) - count({name}))::FLOAT / greatest(count({name}_reading), 1)::FLOAT"
+            )
         return summaries
 
 

@@ -135,7 +135,7 @@ def model_entry(events, scope):
         values = [each.fields["v"] for each in read if "v" in each.fields]
         entry[name] = pytest.approx(aggregate(values)) if values or name == "count" else None
         if name == "sum":
-            entry["lacking"] = pytest.approx(1 - len(values) / len(read)) if read else None
+            entry["lacking"] = pytest.approx(1 - len(values) / len(read)) if read else 0
     return entry
 
 
@@ -147,7 +147,7 @@ def rows_of(entries, contract, scope):
         names = ("entered_at", "calls", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
         columns["ran"] = group.ran("candidate", contract.window_us)
-        columns["lacking"] = group.summary("sum", "_lacking")
+        columns["lacking"] = np.nan_to_num(group.summary("sum", "_lacking"))
         columns |= {each.name: values_of(group, each, np.ones(len(group), bool)).means for each in contract.all_metrics}
         for row, unit in enumerate(group["unit_id"].to_pylist()):
             cells = {name: None if np.isnan(column[row]) else column[row].item() for name, column in columns.items()}
