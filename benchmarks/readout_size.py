@@ -1,8 +1,9 @@
-"""Measures time and memory of a readout of a million open units, and of ten million facts.
+"""Measures time and memory of large readouts, and the CPU time of a plain query for comparison.
 
-python -m benchmarks.readout_size [--keep FOLDER]
+python -m benchmarks.readout_size [--keep FOLDER] [LAKE ...]
 
-Both lakes have the example flag, with two attributes, and are filled through real checkpoints.
+The lakes of open units and of facts have the example flag, and one call per unit. Those of users are of a chat product
+whose users return. All are filled through real checkpoints.
 """
 
 import argparse
@@ -10,42 +11,78 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from benchmarks.open_events import CONTRACT, START, TOPICS, open_events
 from benchmarks.open_units import A_PART, freeze, open_writer
+from benchmarks.returning_users import CONTRACT as CHAT
+from benchmarks.returning_users import fill_with_users
 from contracts.durations import DAY
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
+from sinks.views import connect
 
-LAKES: Final = {"open units": (1_000_000, 1), "facts": (10_000_000, 14)}
-"""Units, and the days over which they enter."""
+_PLAIN_QUERY: Final = """
+    -- The chat product's three metrics, without periods, segments, checks or intervals.
+    WITH entries AS (
+        SELECT unit_id, min(event_time) AS entered_at FROM source.records WHERE kind = 'exposure' GROUP BY unit_id
+    )
+    SELECT
+        variation,
+        avg(source.value_of("values", 'solved')),
+        sum(source.value_of("values", 'cost')) / count(DISTINCT unit_id),
+        quantile_cont(source.value_of("values", 'latencyMs'), 0.95)
+    FROM source.records
+    JOIN entries USING (unit_id)
+    WHERE kind = 'outcome' AND event_time < entered_at + INTERVAL 7 DAY
+    GROUP BY variation
+"""
 
 
-def main(folder: Path) -> None:
+class Lake(NamedTuple):
+    """A lake to measure: its flag, and how to write it to a folder."""
+
+    flag_key: str
+    fill: Callable[[Path], None]
+
+
+def main(folder: Path, names: Sequence[str]) -> None:
     """Print a line for each lake; fill those that the folder does not have."""
-    for name, (units, days) in LAKES.items():
-        lake = folder / name.replace(" ", "-")
+    for name in names:
+        lake, flag_key = folder / name, LAKES[name].flag_key
         if not lake.exists():
-            fill(lake, units, days, closes=name == "facts")
+            lake.mkdir(parents=True)
+            LAKES[name].fill(lake)
 
-        command = [sys.executable, "-m", "evidence_pipeline", "readout", CONTRACT.flag_key]
+        command = [sys.executable, "-m", "evidence_pipeline", "readout", flag_key]
         began = time.monotonic()
         with subprocess.Popen(command, env=os.environ | {"EVIDENCE_LAKE": str(lake)}, stdout=subprocess.DEVNULL) as run:
             _, status, usage = os.wait4(run.pid, 0)
         assert status == 0
         wall = time.monotonic() - began
         cpu = usage.ru_utime + usage.ru_stime
-        print(f"{units:,} {name}: {wall:.1f} s, {cpu:.1f} s CPU, {usage.ru_maxrss * 1024 / 1e6:,.0f} MB", flush=True)
+
+        line = f"{name}: {wall:.1f} s, {cpu:.1f} s CPU, {usage.ru_maxrss * 1024 / 1e6:,.0f} MB"
+        if flag_key == CHAT.flag_key:
+            line += f", {cpu / _time_plain_query(lake):.1f} times the CPU of a plain query"
+        print(line, flush=True)
+
+
+def _time_plain_query(lake: Path) -> float:
+    with connect(lake, flag=CHAT.flag_key, flag_views=False) as connection:
+        began = time.process_time()
+        connection.sql(_PLAIN_QUERY).fetchall()
+        return time.process_time() - began
 
 
 def fill(lake: Path, units: int, days: int, *, closes: bool) -> None:
     """Write a lake with so many units; with `closes`, all their windows are closed at the end."""
-    lake.mkdir(parents=True)
     open_lake(open_storage(str(lake)), lambda: "lake")
     writer = open_writer(lake)
     offsets = dict.fromkeys(TOPICS.values(), 0)
@@ -61,8 +98,19 @@ def fill(lake: Path, units: int, days: int, *, closes: bool) -> None:
         )
 
 
+LAKES: Final[Mapping[str, Lake]] = {
+    "open-units": Lake(CONTRACT.flag_key, partial(fill, units=1_000_000, days=1, closes=False)),
+    "facts": Lake(CONTRACT.flag_key, partial(fill, units=10_000_000, days=14, closes=True)),
+    "70000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=70_000)),
+    "700000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=700_000)),
+}
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("lakes", nargs="*", metavar="LAKE", help=f"Of {', '.join(LAKES)}. Default: all.")
     parser.add_argument("--keep", type=Path, help="Keep the lakes in this folder, for further runs.")
+    options = parser.parse_args()
+    if unknown := set(options.lakes) - LAKES.keys():
+        parser.error(f"there is no lake {min(unknown)}; name one of {', '.join(LAKES)}")
     with TemporaryDirectory(prefix="readout-size-") as scratch:
-        main(parser.parse_args().keep or Path(scratch))
+        main(options.keep or Path(scratch), options.lakes or [*LAKES])

@@ -23,17 +23,26 @@ class UnitEntry:
     """The entry of a unit in the compared phase."""
 
     population: Population
-    """It has no other assigned unit."""
+    """It has no other unit of this kind."""
     variation: str | None
     """None if the unit does not count."""
 
     @classmethod
-    def read(cls, connection: duckdb.DuckDBPyConnection, history: History, unit_id: str) -> Self:
+    def read(
+        cls, connection: duckdb.DuckDBPyConnection, history: History, unit_id: str, attribute: str | None = None
+    ) -> Self:
+        """Read the entry of an assigned unit, or of one that an attribute names, such as a customer."""
         contract = history.contract
         control = contract.control or next(iter(contract.variations))
-        population = Population(connection, history, history.phase_at(time.time_ns() // 1_000), control, only=unit_id)
-        counted = (name for name, group in population.groups().items() if len(group))
+        phase = history.phase_at(time.time_ns() // 1_000)
+        population = Population(connection, history, phase, control, only=unit_id, only_of=attribute)
+        counted = (name for name, group in population.groups(attribute).items() if len(group))
         return cls(population, next(counted, None))
+
+    @property
+    def assigned_id(self) -> str:
+        """The assigned unit with which a customer, or another such unit, has entered."""
+        return str(self._group["assigned_id"][0].as_py())
 
     @property
     def entered_at(self) -> datetime:
@@ -54,7 +63,7 @@ class UnitEntry:
 
         # A customer's value belongs to the unit with which the customer entered.
         rows = np.array([0])
-        if metric.unit is not None:
+        if metric.unit != population.only_of:
             group = population.groups(metric.unit)[self.variation or ""]
             rows = np.flatnonzero(np.array(group["assigned_id"]) == population.only)
         if (
@@ -85,4 +94,4 @@ class UnitEntry:
 
     @cached_property
     def _group(self) -> Group:
-        return self.population.groups()[self.variation or ""]
+        return self.population.groups(self.population.only_of)[self.variation or ""]

@@ -16,7 +16,8 @@ from contracts.times import format_time, to_datetime
 from readout.observed import ordered
 from readout.unit.entry import UnitEntry
 from readout.unit.result import MetricOfUnit, PathOfUnit, RecordOfUnit, UnderFlag, Window
-from readout.unit.words import CAVEATS, NO_FLAG, OUTAGE, caveats, why_not
+from readout.unit.words import CAVEATS, NO_FLAG, OUTAGE, as_other_unit, caveats, why_not
+from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.population.history import History, flag_keys
 from sinks.query.duplicates import UNIT_EVENT_KEY
@@ -47,8 +48,19 @@ Row = Mapping[str, Any]
 
 def path_of(lake: str | Path, unit: str) -> PathOfUnit:
     """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
-    flags = []
-    for flag_key, rows in query_unit(lake, partial(_records_by_flag, unit), unit).items():
+    by_flag, flags_with_other_units = query_unit(lake, partial(_find_unit, unit), unit)
+    flags: list[UnderFlag] = []
+    for key in flags_with_other_units if by_flag.keys() <= {None} else ():
+        with reading(
+            lake, partial(_as_other_unit, unit, key, by_flag.get(None, [])), flag=key, flag_views=False
+        ) as own:
+            flags += own
+
+    if flags:  # its events without a flag are shown there
+        rest = [row for row in by_flag.pop(None, []) if row["fate"] != "by_unit"]
+        by_flag |= {None: rest} if rest else {}
+
+    for flag_key, rows in by_flag.items():
         if flag_key is None:
             records = msgspec.convert(rows, list[RecordOfUnit])
             flags.append(UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
@@ -59,6 +71,41 @@ def path_of(lake: str | Path, unit: str) -> PathOfUnit:
     if not flags:
         raise UnknownUnit(about_unknown(lake, unit))
     return PathOfUnit(unit_id=unit, flags=flags)
+
+
+def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> tuple[dict[str | None, list[Row]], list[str]]:
+    """Return the unit's records by flag, and the flags with a metric on another unit than they assign."""
+    texts = connection.sql(
+        "SELECT DISTINCT ON (flag_key) contract_version, text FROM source.contracts ORDER BY flag_key, rowid DESC"
+    )
+    contracts = (stored_contract(contract_name(version), text.encode()) for version, text in texts.fetchall())
+    with_other_units = [each.flag_key for each in contracts if any(metric.unit for metric in each.all_metrics)]
+    return _records_by_flag(unit, connection), with_other_units
+
+
+def _as_other_unit(
+    unit: str, flag_key: str, rows: Sequence[Row], connection: duckdb.DuckDBPyConnection
+) -> list[UnderFlag]:
+    """Return how an ID counts as the unit of some metrics, such as a customer; nothing if no exposure names it so."""
+    configure_for_entries(connection)
+    history = History.read(connection, flag_key)
+    metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric) and metric.unit]
+    rows = [row for row in rows if row["fate"] == "by_unit"]
+
+    found = []
+    for attribute in dict.fromkeys(metric.unit for metric in metrics):
+        entry = UnitEntry.read(connection, history, unit, attribute)
+        if entry.variation is not None:
+            kept = [row for row in rows if not entry.is_left_out(row["time"])]
+            under = UnderFlag(
+                flag_key=flag_key,
+                counts_as=entry.variation,
+                why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
+                metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics if metric.unit == attribute],
+                records=msgspec.convert(rows, list[RecordOfUnit]),
+            )
+            found.append(under)
+    return found
 
 
 def _records_by_flag(unit: str, connection: duckdb.DuckDBPyConnection) -> dict[str | None, list[Row]]:
@@ -121,6 +168,8 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
     value, is_known = entry.value(metric)
     exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
     read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry.entered_at)]
+    if metric.unit != entry.population.only_of:  # it reads the records of the unit's customer, for example
+        read = []
     horizon = entry.population.horizon
     return MetricOfUnit(
         name=metric.name,
@@ -136,11 +185,10 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
 
 
 def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
-    """Return whether a metric reads a record of the unit; those of its customer, for example, are not among them."""
+    """Return whether a metric reads a record of the unit."""
     named = row["guardrail"] if metric.reads == "guardrail" else row["event"]
     return (
-        metric.unit is None
-        and row["is_counted"]
+        row["is_counted"]
         and (row["kind"], named) == (metric.reads, metric.event)
         and _span(metric.least_age) <= row["time"] - entered_at < _span(metric.window_us)
         and (metric.field is None or metric.field in (row["values"] or {}))

@@ -94,6 +94,14 @@ def caveats(
     return " ".join(sentences)
 
 
+def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str:
+    """Say how a customer, or another unit that an attribute names, counts."""
+    return (
+        f"It counts once as a {attribute}, for the metrics below. It entered with {assigned_id} on "
+        f"{moment(entered_at)} UTC."
+    )
+
+
 def why_not(windows: Sequence[Window], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]) -> str:
     """Say why a unit does not count in the readout. `reason_at` says why an exposure at a time does not."""
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]

@@ -46,7 +46,9 @@ class Population:
     """These three are what to read at entry; see `EntryQuery`."""
     with_ids: bool = False
     only: str | None = None
-    """The ID of an assigned unit, to read no others."""
+    """The ID of a unit, to read no others of its kind."""
+    only_of: str | None = None
+    """The attribute that names that kind; None for the assigned unit."""
     progress: Progress = no_progress
     _entries: dict[tuple[int, str | None], Entries] = field(default_factory=dict)
 
@@ -87,7 +89,7 @@ class Population:
                 segments=self.segments,
                 by_unit=self.horizon.by_unit,
                 with_ids=self.with_ids,
-                only=None if unit else self.only,
+                only=self.only if unit == self.only_of else None,
             )
             self._entries[since, unit] = Entries.read(self.connection, self.history, query, self.progress)
         return self._entries[since, unit]

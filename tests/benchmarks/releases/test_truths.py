@@ -102,6 +102,26 @@ def test_a_partial_harm_hides_behind_a_gain(truth: str, is_harmed: pl.Expr) -> N
     assert ratios(scenario(truth=truth), ~is_harmed)["solved"] > 1.2
 
 
+@pytest.mark.parametrize(
+    ("situation", "seen"),
+    [
+        ("unchecked", pl.col("event") == "checked"),
+        ("unpriced", pl.col("cost") > 0.001),
+    ],
+)
+def test_a_blind_spot_hides_only_the_candidate(situation: str, seen: pl.Expr) -> None:
+    _, services = prepare(scenario(situation=situation))
+    events = frame(services.run(1, [Rollout(0, "ab", 0.5)]))
+    assert events.filter(seen)["variation"].unique().to_list() == ["control"]
+
+
+def test_one_customer_has_all_of_the_gain() -> None:
+    of_customer = pl.col("attributes").struct.field("customer_id").max().over("unitId") == "c0"
+    release = scenario(truth="better", situation="one_customer")
+    assert ratios(release, of_customer)["solved"] > 1.4
+    assert ratios(release, ~of_customer)["solved"] == 1
+
+
 def test_ample_units_are_a_multiple_of_the_textbook_sample_size() -> None:
     plan, _ = prepare(scenario())
     events = frame(published(scenario(), 0)).filter(pl.col("day").is_between(TEST_DAY, DECISION_DAY))

@@ -23,7 +23,7 @@ from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 from tests.readout.lakes import joined
-from tests.readout.releases import SOLVED, Play, metric
+from tests.readout.releases import COST, SOLVED, Play, metric
 from tests.readout.unit.lakes import HOSTILE, written
 
 TWICE: Final = """\
@@ -233,3 +233,22 @@ def test_a_metric_cites_no_record_that_an_outage_leaves_out(tmp_path, aggregate,
     assert (under.metrics[1].value, under.metrics[1].records) == (value, [f"outcomes/0/{offset}" for offset in cited])
     assert under.why.startswith("Its records from an outage are left out")
     assert path_of(tmp_path, "unaffected").flags[0].why == ""
+
+
+def test_a_customer_counts_with_the_unit_that_it_entered_with(tmp_path: Path) -> None:
+    refunded = {"event": "refund", "kind": "proportion", "aggregate": "happened", "goal": "decrease", "window": "1h"}
+    refunded["unit"] = "customer_id"
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST, "refunded": refunded})
+    for day, unit, variation, customer in [
+        (0, "a", "candidate", "c1"),
+        (0.01, "b", "control", "c1"),
+        (1, "c", "control", "c2"),
+    ]:
+        play.call(day, unit, variation, ran={"attributes": {"customer_id": customer}})
+    play.send("outcomes", 0.02, "c1", None, event="refund")
+    play.work()
+
+    [under] = path_of(tmp_path, "c1").flags
+    assert (under.counts_as, "It entered with a on 8 June" in under.why) == ("candidate", True)
+    assert [(each.name, each.value, each.records) for each in under.metrics] == [("refunded", 1, ["outcomes/0/3"])]
+    assert [under.counts_as for under in path_of(tmp_path, "c2").flags] == ["control"]
