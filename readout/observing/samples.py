@@ -66,12 +66,13 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if not has_value.any():
         return Sample(None, units, read, 0.0)
 
-    due_weight = _dot(weights, is_due) if min(read, np.count_nonzero(has_value)) < units else 1.0
+    is_complete = bool(np.count_nonzero(has_value) == units)
+    due_weight = _dot(weights, is_due) if read < units or not is_complete else 1.0
     sample = Sample(
         arm=None,
         units=units,
         read=read,
-        known=1.0 if np.count_nonzero(has_value) == units else _dot(weights, has_value) / due_weight,
+        known=1.0 if is_complete else _dot(weights, has_value) / due_weight,
         cleared=int(np.count_nonzero(is_read & (total == 0))),
     )
     if read < units and values.unanswered is not None and values.unanswered[rows].any():

@@ -57,7 +57,7 @@ def test_a_table_that_cannot_be_read_leaves_the_other_metrics(tmp_path):
 def test_the_table_of_the_page_on_flag_files_is_read_from_a_bucket(tmp_path, s3, bucket_lake):
     """A customer is a plan here, of which there are two. Only `**` crosses a `/` in a pattern."""
     bucket, _, _ = bucket_lake.rpartition("/")
-    (example,) = blocks("Metrics", "yaml", docs("flag-files"))
+    (example,) = (block for block in blocks("Metrics", "yaml", docs("flag-files")) if "s3://warehouse" in block.text)
     text = example.text.replace("s3://warehouse", bucket).replace("customer_id", "plan")
     refunds = json.dumps(yaml.safe_load(text)["metrics"]["refunds"])
     lake = written(tmp_path / "lake", experiment(100), flag(refunds=refunds))
