@@ -31,6 +31,7 @@ HEAD: Final = """\
 
 _WARM_UP_S: Final = 20.0
 _SIGNAL_S: Final = 10.0  # how long to wait for a signal
+_QUEUED: Final = 50_000
 _EVENTS_PER_GUARDRAIL: Final = 50_000
 
 
@@ -67,6 +68,8 @@ class Service:
 
     def send(self, message: Message) -> None:
         self.producer.produce(self.topics[message.kind], message.value, message.key, headers=[*message.headers])
+        if len(self.producer) > _QUEUED:  # on a busy machine
+            self.producer.flush(_SIGNAL_S)
 
 
 def main() -> None:
@@ -95,7 +98,9 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
         service.publish(_WARM_UP_S)
 
         before = _cpu(worker), _cpu(validator)
+        began = time.monotonic()
         events = service.publish(60 * options.minutes)
+        seconds = time.monotonic() - began
         ours = _cpu(worker) - before[0]
         theirs = _cpu(validator) - before[1]
         delay = _time_signal(service)
@@ -105,10 +110,10 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
         [usage] = worker.wait()
         audit = run(worker.settings, "verify")
 
-    share = ours / (60 * options.minutes)
+    share = ours / seconds
     ratio = f"{ours / theirs:.2f}" if theirs else ""
     print(
-        f"| {rate:,} | {100 * share:.1f} | {ours / events * 1e6:.0f} | {ratio} | {usage.peak / 1e6:,.0f} "
+        f"| {events / seconds:,.0f} | {100 * share:.1f} | {ours / events * 1e6:.0f} | {ratio} | {usage.peak / 1e6:,.0f} "
         f"| {delay:.1f} | {'failed' if audit.returncode else 'passed'} |",
         flush=True,
     )
