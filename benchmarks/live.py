@@ -113,8 +113,8 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
     share = ours / seconds
     ratio = f"{ours / theirs:.2f}" if theirs else ""
     print(
-        f"| {events / seconds:,.0f} | {100 * share:.1f} | {ours / events * 1e6:.0f} | {ratio} | {usage.peak / 1e6:,.0f} "
-        f"| {delay:.1f} | {'failed' if audit.returncode else 'passed'} |",
+        f"| {events / seconds:,.0f} | {100 * share:.1f} | {ours / events * 1e6:.0f} | {ratio} "
+        f"| {usage.peak / 1e6:,.0f} | {delay:.1f} | {'failed' if audit.returncode else 'passed'} |",
         flush=True,
     )
     if audit.returncode:
