@@ -12,9 +12,12 @@ _VENDOR: Final = (
     "(?:ai21|amazon|anthropic|azure|azure_openai|bedrock|cohere|deepseek|google|google-gla|google-vertex|google_genai"
     "|groq|meta|mistral|ollama|openai|openrouter|qwen|xai)"
 )
-_REGION: Final = "(?:apac|au|ca|eu|global|jp|us|us-gov)"
-_PROVIDER: Final = rf"(?:[^/]+/)*(?:{_VENDOR}:)?(?:(?:{_REGION}\.)?{_VENDOR}\.)?"
-"""Any path, or a known vendor: dots and colons also occur inside names, as in `gpt-4.1` and `llama3:8b`."""
+_GATEWAYS: Final = f"(?:[^/]+/)*(?:{_VENDOR}:)?"
+"""Any path, or a known vendor: colons also occur inside names, as in `llama3:8b`."""
+
+_REGION: Final = r"(?:[a-z]+(?:-gov)?\.)?"
+_BEDROCK: Final = rf"{_REGION}(?:[a-z]+|ai21)\."
+"""Amazon Bedrock's region and vendor. A dot inside a name follows a digit, as in `gpt-4.1`."""
 
 _YEAR: Final = "20[0-9]{2}"
 _MONTH: Final = "(?:0[1-9]|1[0-2])"
@@ -27,10 +30,15 @@ _SNAPSHOTS: Final = (
     "00[0-9]",  # gemini-2.0-flash-001
 )
 _SNAPSHOT: Final = "|".join(_SNAPSHOTS)
-_LATEST: Final = "[-@:]latest"
-_REVISION: Final = "-v[0-9]+:[0-9]+"  # Amazon Bedrock
+_LATEST: Final = "[-@:]latest|@default"
+_CAPACITY: Final = "(?::[0-9]+k?)*"  # the rest of -v1:0:200k
+_REVISION: Final = f"-v[0-9]+:[0-9]+{_CAPACITY}"
+_BEDROCK_REVISION: Final = f"-(?:v[0-9]+|[0-9]+:[0-9]+){_CAPACITY}"
+"""Only behind Bedrock's prefix is `-v1` a revision: `deepseek-v3` and `deepseek-v4` are different models."""
 
-_NAME: Final = re.compile(f"({_PROVIDER})(.+?)(?:[-@]({_SNAPSHOT})|{_LATEST})?({_REVISION})?", re.DOTALL)
+_MODEL: Final = f"(.+?)(?:[-@]({_SNAPSHOT})|{_LATEST})?"
+_BEDROCK_NAME: Final = re.compile(f"({_GATEWAYS}{_BEDROCK})(?=[a-z]){_MODEL}({_BEDROCK_REVISION})?", re.DOTALL)
+_NAME: Final = re.compile(f"({_GATEWAYS}){_MODEL}({_REVISION})?", re.DOTALL)
 
 
 class ModelName(NamedTuple):
@@ -45,7 +53,7 @@ class ModelName(NamedTuple):
 
 def parse_model(name: str) -> ModelName:
     """Split a model name into its parts."""
-    match = _NAME.fullmatch(name)
+    match = _BEDROCK_NAME.fullmatch(name) or _NAME.fullmatch(name)
     if match is None:
         return ModelName("", name, "", "")
     return ModelName(*match.groups(default=""))
@@ -60,21 +68,27 @@ def pattern_of(planned: str) -> str:
     """
     name = parse_model(planned)
 
-    provider = _PROVIDER
-    if name.provider:
-        provider = _pinned_provider(name.provider)
-
     snapshot = f"(?:[-@](?:{_SNAPSHOT})|{_LATEST})?"
     if name.snapshot:
         snapshot = f"[-@]{name.snapshot}"
 
-    return f"{provider}{_escape(name.model)}{snapshot}(?:{name.revision or _REVISION})?"
+    model = re.sub(r"(?<=[0-9])(?:\\\.|-)(?=[0-9])", "[.-]", _escape(name.model))  # 4.5 at OpenRouter is 4-5 elsewhere
+    revision = f"{name.revision}{_CAPACITY}" if name.revision else _REVISION
+    if name.provider.endswith(".") and not name.revision:
+        revision = _BEDROCK_REVISION
+
+    if name.provider:
+        return f"{_pinned_provider(name.provider)}{model}{snapshot}(?:{revision})?"
+    on_bedrock = f"{_BEDROCK}{model}{snapshot}(?:{revision if name.revision else _BEDROCK_REVISION})?"
+    return f"{_GATEWAYS}(?:{model}{snapshot}(?:{revision})?|{on_bedrock})"
 
 
 def _pinned_provider(provider: str) -> str:
     """Match the provider behind further gateways, or without its first steps: each gateway strips its own name."""
     pattern = "(?:[^/]+/)*"
-    for step in re.findall("[^/]+/?", provider):
+    if re.fullmatch(r"[^/.]+\.", provider):  # a vendor on Bedrock, in any region
+        pattern += _REGION
+    for step in re.findall("[^/.]*[/.]|[^/.]+", provider):
         pattern = f"(?:{pattern}{_escape(step)})?"
     return pattern
 

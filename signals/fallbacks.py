@@ -1,9 +1,9 @@
 """Detects too many fallbacks: those that services report, and answers from another model than planned. Pure.
 
-A route name such as `support_model_b` may never have matched what a service reports, which is no reason to roll back.
-So an answer from another model counts only if the names are known to be comparable:
+No pattern covers every alias of a model, so an unfamiliar name alone is no reason to roll back. An answer under another
+name than planned counts only if:
 
-- the variation lists its `models`, or the answer is from another variation's model; or
+- it is from another variation's model; or
 - the planned model answered earlier in the events that the rule looks at.
 
 Events that were read under another version of the flag file need the latter, since their route may have been another.
@@ -101,9 +101,8 @@ class Fallbacks(MarkedExposures[FallbackRule]):
         earlier = events_of(signal, f"{answered} AND NOT fallback_used AND {is_planned}", before=self.reach)
         first_match = f"SELECT min(event_time) FROM all_events WHERE {earlier}"  # noqa: S608 - `literal` escapes
 
-        is_certain = f"contract_version = {literal(self.contract.version)}"
-        if not route.models:
-            is_certain += f" AND ({' OR '.join(dict.fromkeys(map(_runs, _named_routes(self.contract))))})"
+        is_known = " OR ".join(dict.fromkeys(map(_runs, _named_routes(self.contract))))
+        is_certain = f"contract_version = {literal(self.contract.version)} AND ({is_known})"
         return (
             f"fallback_used OR ({answered} AND NOT {is_planned}\n"
             f"    AND ({is_certain}\n    OR event_time >= ({first_match})))"
@@ -115,14 +114,14 @@ class Fallbacks(MarkedExposures[FallbackRule]):
             return _Answer.NONE
         if route.accepts_model(model):
             return _Answer.PLANNED
-        if version == self.contract.version and is_comparable(self.contract, route, model):
+        if version == self.contract.version and is_familiar(self.contract, model):
             return _Answer.OTHER_MODEL
         return _Answer.UNKNOWN_NAME
 
 
-def is_comparable(contract: Contract, route: Route, model: str) -> bool:
-    """Return whether the flag file alone shows that a reported name can be compared with a variation's route."""
-    return bool(route.models) or any(known.accepts_model(model) for known in (route, *_named_routes(contract)))
+def is_familiar(contract: Contract, model: str) -> bool:
+    """Return whether a reported name is that of a model in the flag file."""
+    return any(route.accepts_model(model) for route in _named_routes(contract))
 
 
 def is_answered(exposures: pa.Table) -> Booleans:

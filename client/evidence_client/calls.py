@@ -1,15 +1,14 @@
 """What happened in one block of a run: its route, its responses, and how it ended."""
 
 import time
-from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from evidence_client.assignments import Route
 from evidence_client.events import NOT_USED
-from evidence_client.prices import Prices
-from evidence_client.responses import FIRST_EVENTS, Reply, get, is_chunk
+from evidence_client.prices import Prices, cost_of
+from evidence_client.reading import Reader
+from evidence_client.responses import Reply
 
 
 @dataclass
@@ -25,30 +24,34 @@ class Call:
     names_model: bool = False
     """Whether its model takes precedence over the one in the answer."""
     fallback_used: bool = False
-    replies: list[Reply] = field(default_factory=list)
+    readers: list[Reader] = field(default_factory=list)
     """Of all model calls, including helpers."""
-    answer: Reply | None = None
-    """The reply that the user got."""
+    answer_reader: Reader | None = None
     raised: type[BaseException] | None = None
     is_measured: bool = False
     has_exited: bool = False
     is_recorded: bool = False
+
+    @property
+    def answer(self) -> Reply | None:
+        """The reply that the user got."""
+        return None if self.answer_reader is None else self.answer_reader.reply
 
     def report(self, route: Route) -> None:
         """Take the route from the service. If a stream broke or stalled before, something else has answered."""
         self.reported = route
         self.names_model = True
         if self.failed or self.cancelled:
-            self.answer = None
+            self.answer_reader = None
 
-    def add_helper(self) -> Reply:
+    def add_helper(self) -> Reader:
         self.is_measured = True
-        reply = Reply()
-        self.replies.append(reply)
-        return reply
+        reader = Reader()
+        self.readers.append(reader)
+        return reader
 
-    def add_answer(self, response: object, stated: Route, promised: Route) -> Reply:
-        """Return the reply that a response belongs to: chunks and the final message of a stream count once."""
+    def add_answer(self, response: object, stated: Route, promised: Route) -> Reader:
+        """Return the reader that a response belongs to: chunks and the final message of a stream count once."""
         known = self.reported or promised
         self.names_model = False
         self.reported = Route(
@@ -57,17 +60,9 @@ class Call:
             stated.retrieval_profile or known.retrieval_profile,
         )
 
-        last = self.answer
-        if last is not None and last.is_streamed:
-            response_id = get(response, "id")
-            if last.id and response_id:
-                continues = response_id == last.id and not last.failed
-            else:
-                continues = is_chunk(response) and not (last.is_complete and get(response, "type") in FIRST_EVENTS)
-            if continues:
-                return last
-        self.answer = self.add_helper()
-        return self.answer
+        if self.answer_reader is None or not self.answer_reader.is_continued_by(response):
+            self.answer_reader = self.add_helper()
+        return self.answer_reader
 
     @property
     def fell_back(self) -> bool:
@@ -106,7 +101,7 @@ class Call:
             return replace(self.reported, model_route=self.answer.usage.model)
         return self.reported
 
-    def measure(self, prices: Iterable[Prices]) -> dict[str, float | None]:
+    def measure(self, prices: Prices | None) -> dict[str, float | None]:
         """Return the metrics of the call. A total is unknown if one of its parts is."""
         ended_at = time.perf_counter()
         first_token_at = None
@@ -114,13 +109,24 @@ class Call:
             ended_at = self.answer.ended_at or ended_at
             first_token_at = self.answer.first_token_at
 
+        replies = [reader.reply for reader in self.readers]
+        route = self.reported.model_route if self.reported else None
+        costs = [cost_of(reply, prices, route if reply is self.answer else None) for reply in replies]
         return {
             "latencyMs": self._milliseconds(ended_at),
             "timeToFirstTokenMs": self._milliseconds(first_token_at),
-            "inputTokens": _total([reply.usage.input_tokens for reply in self.replies]),
-            "outputTokens": _total([reply.usage.output_tokens for reply in self.replies]),
-            "estimatedCost": _total([_cost(reply, prices) for reply in self.replies]),
+            "inputTokens": _total([reply.usage.input_tokens for reply in replies]),
+            "outputTokens": _total([reply.usage.output_tokens for reply in replies]),
+            "estimatedCost": _total(costs),
+            **self._endings(),
         }
+
+    def _endings(self) -> dict[str, bool]:
+        """Return how the answer ended; nothing if that is unknown, or if the call failed."""
+        answer = self.answer
+        if answer is None or answer.ending is None or answer.failed:
+            return {}
+        return {ending: ending == answer.ending for ending in ("refused", "filtered", "truncated")}
 
     def _milliseconds(self, until: float | None) -> float | None:
         return None if until is None else round((until - self.started) * 1000, 3)
@@ -128,16 +134,3 @@ class Call:
 
 def _total(parts: list[Any]) -> float | None:
     return sum(parts) if parts and None not in parts else None
-
-
-def _cost(reply: Reply, sources: Iterable[Prices]) -> float | None:
-    usage = reply.usage
-    with suppress(Exception):  # a failing price list leaves the other metrics intact
-        if reply.cost is not None:
-            return float(reply.cost)
-        if None in (usage.model, usage.input_tokens, usage.output_tokens):
-            return None
-        for prices in sources:
-            if (cost := prices(usage)) is not None:
-                return float(cost)
-    return None

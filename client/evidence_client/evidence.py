@@ -48,7 +48,7 @@ class Evidence:
     ) -> None:
         """Record events with the publisher.
 
-        Measured runs publish the outcome `call_event`. `prices` is asked for their cost before genai-prices is.
+        Measured runs publish the outcome `call_event`. `prices` is asked for their cost before any other source.
 
         Another run's exposure that equals one of the last `repeat_entries` in everything but time, ID and trace is not
         published again within `repeat_s` seconds, even if the first one was queued and then lost; 0 publishes all.
@@ -60,7 +60,8 @@ class Evidence:
         self._exposed: Recent[bytes, bool] = Recent(repeat_entries, repeat_s)
         self._new_id = new_id
         self._call_event = call_event
-        self._prices = [source for source in (prices, load_list_prices()) if source is not None]
+        self._prices = prices
+        load_list_prices()
         self.now = clock
 
     def run(self, assignment: Assignment | None = None, *, trace_id: str | None = None, hedged: bool = False) -> Run:

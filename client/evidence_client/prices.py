@@ -1,46 +1,112 @@
-"""The cost of a model call, from the optional package genai-prices. It uses bundled data and makes no requests."""
+"""The cost of a model call. List prices are from the optional package genai-prices, which makes no requests."""
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache
-from typing import SupportsFloat
+from dataclasses import replace
+from functools import cache, lru_cache
+from typing import Any, Final, SupportsFloat
 
-from evidence_client.responses import Usage
+from evidence_client.responses import Api, Bill, Reply, Usage
 
 Prices = Callable[[Usage], SupportsFloat | None]
 """Returns the cost of a call whose model and tokens are known; None if its price is unknown."""
 
+_EXTRACTORS: Final[dict[Api, tuple[str, str]]] = {
+    "chat": ("openai", "chat"),
+    "responses": ("openai", "responses"),
+    "messages": ("anthropic", "default"),
+    "gemini": ("google", "default"),
+    "converse": ("aws", "default"),
+}
+"""The provider and API flavor under which genai-prices reads each API's usage."""
+_BEDROCK_ID: Final = re.compile(r"(?:[a-z-]+\.)+[a-z]|.+-v[0-9]+:[0-9]")
+
+
+def cost_of(reply: Reply, own_prices: Prices | None, route: str | None = None) -> float | None:
+    """Return the first cost that is known: the caller's, by the service's prices, the response's, the list price.
+
+    `route` is the model of the exposure, for a response that names none.
+    """
+    usage = replace(reply.usage, model=reply.usage.model or route)
+    is_counted = None not in (usage.model, usage.input_tokens, usage.output_tokens)
+    with suppress(Exception):  # a failing price list leaves the other metrics intact
+        cost = reply.cost
+        if cost is None and is_counted and own_prices is not None:
+            cost = own_prices(usage)
+        if cost is None:
+            cost = reply.stated_cost
+        if cost is None and is_counted:
+            cost = _list_price(usage, reply.bill)
+        return None if cost is None else float(cost)
+    return None
+
 
 @cache
-def load_list_prices() -> Prices:
-    """Return providers' list prices in US dollars. Loading takes up to a second, so it is done before any request."""
+def load_list_prices() -> Any:  # noqa: ANN401 - the module
+    """Return genai-prices, or None. Loading takes up to a second, so it is done before any request."""
     try:
         import genai_prices  # noqa: PLC0415 - an extra
     except ImportError:
-        return lambda _: None
+        return None
+    with suppress(Exception):  # another package may have installed an incompatible version
+        genai_prices.calc_price(genai_prices.Usage(input_tokens=1), "gpt-4o")
+    return genai_prices
 
-    def price(usage: Usage) -> SupportsFloat | None:
-        tokens = genai_prices.Usage(
-            input_tokens=usage.input_tokens,
-            output_tokens=usage.output_tokens,
-            cache_read_tokens=usage.cache_read_tokens or None,
-            cache_write_tokens=usage.cache_write_tokens or None,
-        )
-        for provider, model in _spellings(usage.model or ""):
-            with suppress(LookupError):
-                return float(genai_prices.calc_price(tokens, model, provider_id=provider).total_price) or None
+
+def _list_price(usage: Usage, bill: Bill) -> float | None:
+    """Return the price in US dollars; None unless the list has a rate for everything that was billed."""
+    library = load_list_prices()
+    if library is None or not bill.is_complete or not (bill.report or bill.counts):
+        return None
+    listed = _find_model(usage.model, is_bedrock=bill.api == "converse")
+    if listed is None:
         return None
 
-    with suppress(Exception):  # another package may have installed an incompatible version
-        price(Usage("gpt-4o", 1, 1))
-    return price
+    name, provider, model = listed
+    rates = [variant.when for variant in getattr(model, "price_variants", None) or ()]
+    if any(value != "default" and {option: value} not in rates for option, value in bill.options.items()):
+        return None
+
+    counts = {"cache_read_tokens": usage.cache_read_tokens, "cache_write_tokens": usage.cache_write_tokens}
+    counts |= bill.counts
+    if bill.api is not None:
+        counts |= vars(_extract(bill.api, bill, provider))
+    counts = {unit: amount for unit, amount in counts.items() if amount or unit not in bill.counts}
+    context = {"price_context": bill.options} if bill.options and rates else {}
+    price = library.calc_price(library.Usage(**counts), name, provider_id=provider.id, **context)
+    if counts.get("web_searches") and price.model_price.web_searches_kcount is None:
+        return None
+    return float(price.total_price) or None
 
 
-def _spellings(name: str) -> Iterator[tuple[str | None, str]]:
+def _extract(api: Api, bill: Bill, provider: Any) -> object:  # noqa: ANN401
+    """Let genai-prices read the usage. Providers that imitate one of OpenAI's APIs may count in their own way."""
+    provider_id, flavor = _EXTRACTORS[api]
+    if provider_id == "openai" and any(extractor.api_flavor == flavor for extractor in provider.extractors or ()):
+        provider_id = provider.id
+    body = {"usageMetadata" if api == "gemini" else "usage": bill.report}
+    return load_list_prices().extract_usage(body, provider_id=provider_id, api_flavor=flavor).usage
+
+
+@lru_cache(maxsize=1024)
+def _find_model(name: str, *, is_bedrock: bool) -> tuple[str, Any, Any] | None:
+    """Return the name under which a model is listed, with its provider and its entry."""
+    library = load_list_prices()
+    for provider_id, spelling in _spellings(name, is_bedrock=is_bedrock):
+        with suppress(LookupError):
+            price = library.calc_price(library.Usage(), spelling, provider_id=provider_id)
+            return spelling, price.provider, price.model
+    return None
+
+
+def _spellings(name: str, *, is_bedrock: bool) -> Iterator[tuple[str | None, str]]:
     """Yield the provider and model that a name may stand for, the most specific first."""
+    last = name.rpartition("/")[2]
+    if is_bedrock or _BEDROCK_ID.match(last):
+        yield "aws", last
+        return
     provider, slash, model = name.partition("/")
     if slash:
         yield provider, model
-    yield None, name.rpartition("/")[2]
-    if ":" in name:
-        yield "aws", name
+    yield None, last.removesuffix("@default")

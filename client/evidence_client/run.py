@@ -3,7 +3,6 @@
 import inspect
 import sys
 import threading
-import time
 import traceback
 from collections.abc import Awaitable
 from datetime import datetime
@@ -15,8 +14,8 @@ from evidence_client.assignments import Assignment, Route
 from evidence_client.calls import Call
 from evidence_client.events import Metrics
 from evidence_client.guard import guarded
-from evidence_client.responses import Reply, is_chunk
-from evidence_client.streams import is_stream, observe
+from evidence_client.responses import Reply
+from evidence_client.streams import observe
 
 if TYPE_CHECKING:
     from evidence_client.evidence import Evidence
@@ -157,9 +156,9 @@ class Run:
 
         call.raised = kind
         call.is_measured |= _would_measure(trace)
-        for reply in call.replies:
-            if reply.ended_at is None:
-                reply.read_end(time.perf_counter())
+        for reader in call.readers:
+            if reader.reply.ended_at is None:
+                reader.read_end()
         call.has_exited = True
         if call.answer is not None and call.awaits_stream:
             call.answer.is_observed = True
@@ -194,17 +193,16 @@ class Run:
                 return response
 
             call = self._call
-            reply = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
+            reader = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
+            reply = reader.reply
             reply.cost = cost
-            if is_stream(response):
-                reply.read_gateway(response)
-                return cast("Response", observe(response, reply, partial(self._stream_ended, call, reply)))
-            if is_chunk(response):
-                reply.read_chunk(response, time.perf_counter())
-            else:
-                reply.read_response(response, time.perf_counter())
-                if route is not None and reply.usage.model is None:
-                    self._evidence.skip("odd_value", _NO_MODEL.format(type(response).__name__))
+            if (observed := observe(response, reader, partial(self._stream_ended, call, reply))) is not None:
+                return cast("Response", observed)
+
+            reader.read(response)
+            is_understood = reader.protocol is not None or reply.usage.model is not None or reply.failed
+            if route is not None and not is_understood:
+                self._evidence.skip("odd_value", _NO_MODEL.format(type(response).__name__))
         except Exception as error:  # noqa: BLE001 - the service must get its response
             self._evidence.skip("odd_value", f"a response could not be read: {type(error).__name__}")
         return response

@@ -1,50 +1,68 @@
 """Observes a streamed response while the service reads it."""
 
+import inspect
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import suppress
 from typing import Any
 
-from evidence_client.responses import Reply
+from evidence_client.protocols.pydantic_ai import is_streaming
+from evidence_client.reading import Reader, http_status
 
 
-def is_stream(response: object) -> bool:
-    """Return whether it is a stream, or a context manager that opens one. Whole responses are iterable too."""
-    return any(hasattr(type(response), name) for name in ("__next__", "__aiter__", "__enter__", "__aenter__"))
+def observe(response: object, reader: Reader, on_end: Callable[[], None]) -> object | None:
+    """Return a stand-in for a stream, or for a context manager that opens one; None for any other response.
 
+    It iterates as the stream does, because frameworks test whether it is asynchronous.
+    """
+    if isinstance(response, dict):  # boto3's `converse_stream` has the stream in a field
+        stream = observe(response["stream"], reader, on_end) if "stream" in response else None
+        return None if stream is None else {**response, "stream": stream}
 
-def observe(stream: object, reply: Reply, on_end: Callable[[], None]) -> "ObservedStream":
-    """Return a stand-in that iterates as the stream does: frameworks test whether it is asynchronous."""
-    is_sync = hasattr(stream, "__next__") or hasattr(stream, "__enter__")
-    is_async = hasattr(stream, "__aiter__") or hasattr(stream, "__aenter__")
+    is_sync = _has(response, "__next__", "__enter__") or (_has(response, "__iter__") and _has(response, "close"))
+    is_async = _has(response, "__aiter__", "__aenter__")
+    if not (is_sync or is_async) or _is_read_as_a_whole(response):
+        return None
+
+    reader.read_gateway(response)
     if is_sync and is_async:
-        return _DualStream(stream, reply, on_end)
+        return _DualStream(response, reader, on_end)
     if is_async:
-        return _AsyncStream(stream, reply, on_end)
-    return _SyncStream(stream, reply, on_end)
+        return _AsyncStream(response, reader, on_end)
+    return _SyncStream(response, reader, on_end)
+
+
+def _has(response: object, *methods: str) -> bool:
+    return any(hasattr(type(response), name) for name in methods)
+
+
+def _is_read_as_a_whole(response: object) -> bool:
+    """Return whether a service reads it through methods of its own, although it may look like a stream."""
+    return http_status(response) is not None or is_streaming(response)
 
 
 class ObservedStream:
     """Passes chunks, errors and attributes through unchanged."""
 
-    def __init__(self, stream: Any, reply: Reply, on_end: Callable[[], None]) -> None:  # noqa: ANN401 - of any SDK
+    def __init__(self, stream: Any, reader: Reader, on_end: Callable[[], None]) -> None:  # noqa: ANN401 - of any SDK
         self._manager = stream
         self._chunks: Any = None
-        self._reply = reply
+        self._reader = reader
+        self._reply = reader.reply
         self._on_end = on_end
-        reply.stream = stream
-        reply.is_streamed = True
-        reply.is_passed_on = True
+        self._has_ended = False
+        reader.stream = stream
+        reader.reply.is_streamed = True
+        reader.reply.is_passed_on = True
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401
-        value = getattr(object.__getattribute__(self, "_reply").stream, name)
+        value = getattr(object.__getattribute__(self, "_reader").stream, name)
         if name == "text_stream":  # Anthropic's helper: the same response as plain text
             self._chunks = value
             return self
         if name in ("close", "aclose"):
             return self._closing(value)
-        if name.startswith("get_final_"):  # reads the rest without passing through here
-            self._reply.has_output = True
+        if name == "until_done" or name.startswith("get_final_"):
+            return self._draining(value)
         return value
 
     def __del__(self) -> None:
@@ -61,24 +79,48 @@ class ObservedStream:
 
         return end_and_close
 
+    def _draining(self: Any, finish: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap an SDK's method that reads the rest of the stream, so that the rest passes through here."""
+
+        def drain(*args: object, **kwargs: object) -> object:
+            for _ in self:
+                pass
+            return finish(*args, **kwargs)
+
+        async def drain_async(*args: object, **kwargs: object) -> object:
+            async for _ in self:
+                pass
+            return await finish(*args, **kwargs)
+
+        return drain_async if inspect.iscoroutinefunction(finish) else drain
+
+    def _opened(self, stream: object) -> object:
+        """Return what the service gets from the context manager."""
+        self._reader.stream = stream
+        try:
+            if not _is_read_as_a_whole(stream):
+                return self
+            self._reader.read(stream)
+        except Exception:  # noqa: BLE001, S110 - the service must get its response
+            pass
+        return stream
+
     def _read(self, chunk: object) -> None:
-        if self._reply.first_token_at is not None:
-            self._reply.last_chunks.append(chunk)
-            return
-        with suppress(Exception):  # a chunk of unknown shape must not break the service's answer
-            self._reply.read_chunk(chunk, time.perf_counter())
+        try:
+            self._reader.read_chunk(chunk)
+        except Exception:  # noqa: BLE001 - a malformed chunk must not break the service's answer
+            self._reply.has_output = True
 
     def _end(self, error: BaseException | None = None) -> None:
         reply = self._reply
-        if reply.ended_at is not None:
+        if self._has_ended:
             return
-        reply.ended_at = time.perf_counter()
-        reply.read_end(reply.ended_at)
+        self._has_ended = True
+        reply.ended_at = reply.ended_at or time.perf_counter()
+        self._reader.read_end()
 
         if isinstance(error, (StopIteration, StopAsyncIteration)):
-            # SDKs raise nothing if a proxy ends the connection cleanly in the middle of an answer.
-            was_cut = reply.usage.model is not None or not reply.has_output
-            reply.failed |= was_cut and not reply.is_complete
+            self._reader.read_exhausted()
         elif isinstance(error, Exception):
             reply.failed = True
         self._on_end()
@@ -91,7 +133,7 @@ class _SyncStream(ObservedStream):
     def __next__(self) -> object:
         self._reply.is_observed = True
         if self._chunks is None:
-            self._chunks = iter(self._reply.stream)
+            self._chunks = iter(self._reader.stream)
         try:
             chunk = next(self._chunks)
         except BaseException as error:
@@ -102,11 +144,11 @@ class _SyncStream(ObservedStream):
 
     def __enter__(self) -> object:
         try:
-            self._reply.stream = self._manager.__enter__()
+            stream = self._manager.__enter__()
         except BaseException as error:
             self._end(error)
             raise
-        return self
+        return self._opened(stream)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> object:
         self._end(error)
@@ -120,7 +162,7 @@ class _AsyncStream(ObservedStream):
     async def __anext__(self) -> object:
         self._reply.is_observed = True
         if self._chunks is None:
-            self._chunks = aiter(self._reply.stream)
+            self._chunks = aiter(self._reader.stream)
         try:
             chunk = await anext(self._chunks)
         except BaseException as error:
@@ -131,11 +173,11 @@ class _AsyncStream(ObservedStream):
 
     async def __aenter__(self) -> object:
         try:
-            self._reply.stream = await self._manager.__aenter__()
+            stream = await self._manager.__aenter__()
         except BaseException as error:
             self._end(error)
             raise
-        return self
+        return self._opened(stream)
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> object:
         self._end(error)

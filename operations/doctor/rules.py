@@ -16,7 +16,7 @@ from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
 from signals.detector import LEAST_UNITS
 from signals.detectors import detectors_of
-from signals.fallbacks import is_answered, is_comparable
+from signals.fallbacks import is_answered, is_familiar
 from signals.rates import is_set
 from sinks.formats.arrays import Coded, times
 
@@ -63,9 +63,11 @@ def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) ->
     unmatched = []
     for variation, route in contract.variations.items():
         models = _answers(exposures, variation)
-        if models and not any(is_comparable(contract, route, model) for model in models):
-            [(model, _)] = models.most_common(1)
-            unmatched.append(Detail(f"{variation}: modelRoute {model} in place of {route.model_route}"))
+        if any(map(route.accepts_model, models)):
+            continue
+        unfamiliar = [model for model, _ in models.most_common() if not is_familiar(contract, model)]
+        planned = ", ".join(filter(None, (route.model_route, *route.models)))
+        unmatched += [Detail(f"{variation}: modelRoute {model} in place of {planned}") for model in unfamiliar[:_SHOWN]]
     if unmatched:
         yield Finding("unmatched_model_names", "model names never match the flag file.", unmatched)
 

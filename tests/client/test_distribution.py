@@ -35,7 +35,7 @@ def project(checkout: Path) -> dict[str, Any]:
 
 def modules(checkout: Path) -> set[str]:
     package = checkout / "client" / "evidence_client"
-    return {f"evidence_client/{file.name}" for file in package.iterdir() if file.is_file()}
+    return {file.relative_to(package.parent).as_posix() for file in (*package.rglob("*.py"), package / "py.typed")}
 
 
 def test_the_wheel_has_the_package_with_type_information(built: Path, checkout: Path) -> None:
@@ -99,5 +99,5 @@ assert set(evidence_client.__all__) <= set(dir(evidence_client))
 
 def test_every_module_parses_as_python_3_10(checkout: Path) -> None:
     """Mypy checks that it uses only functions that Python 3.10 has."""
-    for file in (checkout / "client" / "evidence_client").glob("*.py"):
+    for file in (checkout / "client" / "evidence_client").rglob("*.py"):
         ast.parse(file.read_text(), str(file), feature_version=(3, 10))

@@ -27,6 +27,22 @@ def accepts(route, model):
         ("gpt-4o-2024-08-06", "azure/gpt-4o-2024-08-06", "gpt-4o gpt-4o-2024-11-20"),
         ("azure/gpt-4o", "gpt-4o-2024-08-06 proxy/azure/gpt-4o", "openai/gpt-4o"),
         ("openrouter/openai/gpt-4o", "openai/gpt-4o gpt-4o", "azure/gpt-4o"),
+        (
+            "claude-opus-4-6",
+            "us.anthropic.claude-opus-4-6-v1 in.anthropic.claude-opus-4-6 claude-opus-4-6@default a/claude-opus-4.6",
+            "claude-opus-4-6-v2 us.anthropic.claude-opus-4-7-v1",
+        ),
+        ("claude-opus-4", "anthropic.claude-opus-4-20250514-v1:0:200k", "us.anthropic.claude-opus-4-6-v1"),
+        ("claude-opus-4-6@default", "claude-opus-4-6", "claude-opus-4"),
+        (
+            "us.anthropic.claude-opus-4-6-v1",
+            "claude-opus-4-6 anthropic.claude-opus-4-6-v1:0 arn:aws:bedrock:profile/us.anthropic.claude-opus-4-6-v1",
+            "eu.anthropic.claude-opus-4-6-v1 us.anthropic.claude-opus-4-6-v2",
+        ),
+        ("amazon.nova-pro", "us-gov.amazon.nova-pro-v1:0 amazon.nova-pro-v1", "amazon.nova-lite-v1:0"),
+        ("gpt-oss-120b", "openai.gpt-oss-120b-1:0", "openai.gpt-oss-20b-1:0 gpt-oss-120b-1"),
+        ("kimi-k3", "us.moonshotai.kimi-k3", "us.moonshotai.kimi-k3.1"),
+        ("deepseek-v3", "deepseek/deepseek-v3", "deepseek-v4 deepseek deepseek-v3.1"),
         ("llama3:8b", "ollama/llama3:8b", "llama3:70b qwen:8b 8b"),
     ],
 )

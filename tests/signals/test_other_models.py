@@ -31,7 +31,8 @@ def calls(contract, before, after, **columns):
     [
         (CONTRACT, "support_model_b-2026-01-01", "gpt-4o"),
         (CONTRACT, "support_model_a", "support_model_a"),
-        (LISTED, "gpt-4o", "gpt-4o"),
+        (LISTED, "o3", "gpt-4o"),
+        (LISTED, "support_model_a", "support_model_a"),
     ],
 )
 def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before, after):
@@ -56,6 +57,10 @@ def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before,
 )
 def test_other_names_alone_do_not_fire(before, after, columns):
     assert signals_of(CONTRACT, calls(CONTRACT, before, after, **columns), 10) == []
+
+
+def test_an_unfamiliar_name_does_not_fire_while_no_listed_model_has_answered():
+    assert signals_of(LISTED, calls(LISTED, "reasoning-deployment", "reasoning-deployment"), 10) == []
 
 
 @pytest.mark.parametrize(("option", "fired"), [("", []), ("cancelled: true, ", ["failures"])])

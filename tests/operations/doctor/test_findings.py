@@ -362,6 +362,14 @@ def test_model_names_are_compared_as_workers_do(model: str, expected: list[str])
     assert sorted(found(map(fault, healthy()))) == expected
 
 
+def test_an_unfamiliar_name_is_reported_although_the_variation_lists_its_models() -> None:
+    listed = load_contract(
+        CONTRACT.text.replace("support_model_b", "support_model_b\n      models: [o3]"), "route.yaml"
+    )
+    fault = to("exposure", lambda sent: sent.with_body(modelRoute="reasoning-deployment"), "candidate")
+    assert "unmatched_model_names" in found(map(fault, healthy()), contracts=(listed,))
+
+
 @pytest.mark.parametrize(
     ("where", "hint"),
     [

@@ -1,0 +1,105 @@
+"""OpenAI's Chat Completions and embeddings, and the many gateways and servers that imitate them."""
+
+from typing import Final
+
+from evidence_client.fields import Json, as_json, count, get
+from evidence_client.responses import Part, Reply
+
+_CONTENT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoning_content", "reasoning", "audio")
+_TICKS_PER_DOLLAR: Final = 1e10
+
+
+def classify(item: object) -> Part | None:
+    kind = get(item, "object")
+    choices = get(item, "choices")
+    if isinstance(choices, list) and choices:
+        is_chunk = kind == "chat.completion.chunk" or (kind != "chat.completion" and _is_delta(choices[0]))
+        return "chunk" if is_chunk else "response"
+    if kind == "chat.completion.chunk" or get(get(item, "chunk"), "choices") is not None:
+        return "chunk"
+    if kind == "chat.completion" or count(get(item, "usage"), "prompt_tokens") is not None:
+        return "response"
+    return "chunk" if choices == [] else None  # Azure begins a stream with its filter results
+
+
+def read_response(response: object, reply: Reply) -> None:
+    _read_head(response, reply)
+    for choice in get(response, "choices") or ():
+        if get(get(choice, "message"), "refusal"):
+            reply.ending = "refused"
+        reply.failed |= bool(get(choice, "error"))
+        reply.finish(get(choice, "finish_reason"))
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    reply.expects_end = True
+    choices = get(chunk, "choices")
+    if choices is None:  # an event of the SDK's `.stream()` helper, or an error
+        chunk = get(chunk, "chunk") or chunk
+        choices = get(chunk, "choices") or ()
+
+    for choice in choices:
+        delta = get(choice, "delta")
+        if not reply.has_output:  # the first chunks often have only a role
+            reply.has_output = bool(get(choice, "text")) or any(get(delta, name) for name in _CONTENT)
+        if get(delta, "refusal"):
+            reply.ending = "refused"
+        if reason := get(choice, "finish_reason"):
+            reply.finish(reason)
+
+    if reply.usage.model is None or reply.is_complete or not choices or get(chunk, "usage") is not None:
+        _read_head(chunk, reply)
+        reply.is_complete |= reply.usage.output_tokens is not None
+
+
+def read_usage(reported: object, reply: Reply) -> None:
+    """Read the `usage` of a completion."""
+    report = as_json(reported)
+    inputs = count(report, "prompt_tokens")
+    outputs = count(report, "completion_tokens")
+    if not inputs and not outputs:  # LiteLLM fills in zeros if the provider reports nothing
+        return
+
+    total = count(report, "total_tokens")
+    if inputs is not None and total is not None and total >= inputs:
+        outputs = max(outputs or 0, total - inputs)  # some count reasoning only in the total; embeddings have no output
+        report.setdefault("completion_tokens", outputs)
+
+    details = report.get("prompt_tokens_details")
+    usage = reply.usage
+    usage.input_tokens = inputs
+    usage.output_tokens = outputs
+    usage.cache_read_tokens = count(details, "cached_tokens") or count(report, "cache_read_input_tokens") or 0
+    usage.cache_write_tokens = count(details, "cache_write_tokens") or count(report, "cache_creation_input_tokens") or 0
+    reply.bill.api = "chat"
+    reply.bill.report = report
+    reply.stated_cost = stated_cost(report)
+
+
+def stated_cost(report: Json) -> float | None:
+    """Return the cost in US dollars that OpenRouter, Perplexity or xAI adds to the usage."""
+    if (ticks := count(report, "cost_in_usd_ticks")) is not None:
+        return ticks / _TICKS_PER_DOLLAR
+
+    cost = report.get("cost")
+    if isinstance(cost, dict):
+        cost = cost.get("total_cost")
+    if not isinstance(cost, (int, float)) or cost < 0:
+        return None
+    if report.get("is_byok"):  # with the service's own provider key, `cost` is only OpenRouter's fee
+        upstream = get(report.get("cost_details"), "upstream_inference_cost")
+        return cost + upstream if isinstance(upstream, (int, float)) else None
+    return cost
+
+
+def _read_head(body: object, reply: Reply) -> None:
+    reply.set_model(get(body, "model"))
+    reply.id = get(body, "id") or reply.id
+    reply.failed |= bool(get(body, "error"))
+    reply.bill.set_option("service_tier", get(body, "service_tier"))
+    if (usage := get(body, "usage")) is not None:
+        read_usage(usage, reply)
+
+
+def _is_delta(choice: object) -> bool:
+    return get(choice, "delta") is not None and get(choice, "message") is None

@@ -1,0 +1,44 @@
+"""Amazon Bedrock's Converse API. Its responses name a model only behind a prompt router."""
+
+from typing import Final
+
+from evidence_client.fields import as_json, count, get
+from evidence_client.responses import Part, Reply
+
+_EVENTS: Final = frozenset(("contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"))
+
+
+def classify(item: object) -> Part | None:
+    if not isinstance(item, dict):
+        return None
+    if "messageStart" in item:
+        return "first_chunk"
+    if not _EVENTS.isdisjoint(item) or count(get(item.get("metadata"), "usage"), "inputTokens") is not None:
+        return "chunk"
+    return "response" if "stopReason" in item and "output" in item else None
+
+
+def read_response(response: object, reply: Reply) -> None:
+    reply.bill.api = "converse"
+    reply.finish(get(response, "stopReason"))
+    reply.set_model(get(get(get(response, "trace"), "promptRouter"), "invokedModelId"))
+    reply.bill.set_option("service_tier", get(get(response, "serviceTier"), "type"))
+    reply.bill.set_option("latency", get(get(response, "performanceConfig"), "latency"))
+
+    report = as_json(get(response, "usage"))
+    if count(report, "inputTokens") is None:
+        return
+    usage = reply.usage
+    usage.cache_read_tokens = report.get("cacheReadInputTokens", 0)
+    usage.cache_write_tokens = report.get("cacheWriteInputTokens", 0)
+    usage.input_tokens = report["inputTokens"] + usage.cache_read_tokens + usage.cache_write_tokens
+    usage.output_tokens = count(report, "outputTokens")
+    reply.bill.report = report
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    reply.expects_end = True
+    if get(chunk, "contentBlockDelta") is not None:
+        reply.has_output = True
+    elif (end := get(chunk, "messageStop") or get(chunk, "metadata")) is not None:
+        read_response(end, reply)

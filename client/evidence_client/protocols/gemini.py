@@ -1,0 +1,72 @@
+"""Google's Gemini API, also on Vertex AI. A chunk has the shape of a whole response, without a finish reason."""
+
+import re
+from functools import cache
+from typing import Any
+
+from evidence_client.fields import as_json, count, get, text
+from evidence_client.responses import Part, Reply
+
+
+def classify(item: object) -> Part | None:
+    if _get(item, "model_version") is None and _get(item, "prompt_feedback") is None:
+        return None
+    candidates = get(item, "candidates") or ()
+    is_finished = _is_blocked(item) or any(_get(candidate, "finish_reason") for candidate in candidates)
+    return "response" if is_finished else "chunk"
+
+
+def read_response(response: object, reply: Reply) -> None:
+    reply.set_model(_get(response, "model_version"))
+    for candidate in get(response, "candidates") or ():
+        reply.has_output |= bool(get(get(candidate, "content"), "parts"))
+        reply.finish(_get(candidate, "finish_reason"))
+        if _get(_get(candidate, "grounding_metadata"), "web_search_queries"):  # their fees are not in the usage
+            reply.bill.is_complete = False
+    if _is_blocked(response):
+        reply.finish("content_filter")
+    if reply.is_complete:  # earlier counts are partial
+        _read_usage(_get(response, "usage_metadata"), reply)
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    reply.expects_end = True
+    read_response(chunk, reply)
+
+
+def _read_usage(reported: object, reply: Reply) -> None:
+    report = _as_on_the_wire(as_json(reported))
+    if count(report, "promptTokenCount") is None:
+        return
+    usage = reply.usage
+    usage.input_tokens = report["promptTokenCount"] + report.get("toolUsePromptTokenCount", 0)
+    usage.output_tokens = report.get("candidatesTokenCount", 0) + report.get("thoughtsTokenCount", 0)
+    usage.cache_read_tokens = report.get("cachedContentTokenCount", 0)
+    reply.bill.api = "gemini"
+    reply.bill.report = report
+    reply.bill.set_option("service_tier", report.get("serviceTier"))
+    reply.bill.set_option("service_tier", report.get("trafficType", "").removeprefix("ON_DEMAND_"))
+
+
+def _is_blocked(response: object) -> bool:
+    return text(_get(_get(response, "prompt_feedback"), "block_reason")) is not None
+
+
+def _get(source: object, name: str) -> Any:  # noqa: ANN401
+    """Return a field by its name in the SDK; JSON has it in camel case."""
+    if isinstance(source, dict):
+        return source.get(_camel_case(name), source.get(name))
+    return getattr(source, name, None)
+
+
+def _as_on_the_wire(value: Any) -> Any:  # noqa: ANN401
+    if isinstance(value, dict):
+        return {_camel_case(name): _as_on_the_wire(inner) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [_as_on_the_wire(element) for element in value]
+    return value
+
+
+@cache
+def _camel_case(name: str) -> str:
+    return re.sub("_(.)", lambda match: match[1].upper(), name)

@@ -1,0 +1,102 @@
+"""LangChain's messages from chat models."""
+
+from typing import Final
+
+from evidence_client.fields import Json, count, get
+from evidence_client.protocols import chat, messages
+from evidence_client.protocols.responses import BILLED_TOOLS
+from evidence_client.responses import Part, Reply
+
+_REASONS: Final = ("normalized_finish_reason", "finish_reason", "stop_reason", "stopReason", "done_reason")
+_MARK_THE_END: Final = ("anthropic", "openai")
+"""The integrations that are known to report a finish reason for every stream."""
+_SERVER_TOOLS: Final = ("server_tool_use", "server_tool_call", "web_search_call", *BILLED_TOOLS)
+_INPUT_DETAILS: Final = {
+    "cache_read": "cache_read_tokens",
+    "cache_creation": "cache_write_tokens",
+    "ephemeral_5m_input_tokens": "cache_write_tokens",
+    "ephemeral_1h_input_tokens": "cache_write_tokens cache_write_1h_tokens",
+    "audio": "input_audio_tokens",
+}
+_OUTPUT_DETAILS: Final = {"audio": "output_audio_tokens", "reasoning": "output_reasoning_tokens"}
+
+
+def classify(item: object) -> Part | None:
+    message = _unwrap(item)
+    if not isinstance(get(message, "response_metadata"), dict):
+        return None
+    kind = get(message, "type")
+    if kind == "AIMessageChunk":
+        return "chunk"
+    return "response" if kind == "ai" else None
+
+
+def read_response(response: object, reply: Reply) -> None:
+    message = _unwrap(response)
+    metadata = get(message, "response_metadata")
+    if get(get(message, "additional_kwargs"), "refusal"):
+        reply.ending = "refused"
+    _read_metadata(metadata, reply)
+
+    # The provider's own report is more detailed than LangChain's.
+    if count(metadata.get("token_usage"), "prompt_tokens"):
+        chat.read_usage(metadata["token_usage"], reply)
+    elif metadata.get("model_provider") == "anthropic" and metadata.get("usage"):
+        messages.read_usage(metadata["usage"], reply)
+    else:
+        _read_blocks(get(message, "content"), reply)
+        _add_usage(get(message, "usage_metadata"), reply)
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    if get(chunk, "type") not in ("AIMessageChunk", "ai"):  # agents also stream the results of tools
+        return
+    content = get(chunk, "content")
+    if not reply.has_output:
+        reply.has_output = bool(content or get(chunk, "tool_call_chunks"))
+    _read_metadata(get(chunk, "response_metadata"), reply)
+    _read_blocks(content, reply)
+    _add_usage(get(chunk, "usage_metadata"), reply)
+
+
+def _unwrap(item: object) -> object:
+    """Return the message of a structured output with `include_raw=True`."""
+    return item["raw"] if isinstance(item, dict) and "raw" in item and "parsed" in item else item
+
+
+def _read_metadata(metadata: Json, reply: Reply) -> None:
+    provider = metadata.get("model_provider")
+    reply.expects_end |= provider in _MARK_THE_END
+    if provider == "ollama":
+        reply.bill.is_complete = False
+    reply.set_model(metadata.get("model_name") or metadata.get("model"))
+    reply.bill.set_option("service_tier", metadata.get("service_tier"))
+    for name in _REASONS:
+        reply.finish(metadata.get(name))
+    if metadata.get("status") not in ("queued", "in_progress"):  # OpenAI's Responses API
+        reply.finish(get(metadata.get("incomplete_details"), "reason") or metadata.get("status"))
+
+
+def _read_blocks(content: object, reply: Reply) -> None:
+    for block in content if isinstance(content, list) else ():
+        if get(block, "type") in _SERVER_TOOLS:  # LangChain's counts leave out what these cost
+            reply.bill.is_complete = False
+
+
+def _add_usage(reported: Json | None, reply: Reply) -> None:
+    """Add a `usage_metadata`; those of a stream are increments."""
+    if not reported or not (reported.get("input_tokens") or reported.get("output_tokens")):
+        return
+    counts = reply.bill.counts
+    for name in ("input_tokens", "output_tokens"):
+        counts[name] = counts.get(name, 0) + reported.get(name, 0)
+    for field, names in (("input_token_details", _INPUT_DETAILS), ("output_token_details", _OUTPUT_DETAILS)):
+        for detail, tokens in (reported.get(field) or {}).items():
+            for name in names.get(detail.removeprefix("priority_").removeprefix("flex_"), "").split():
+                counts[name] = counts.get(name, 0) + (tokens or 0)
+
+    usage = reply.usage
+    usage.input_tokens = counts["input_tokens"]
+    usage.output_tokens = counts["output_tokens"]
+    usage.cache_read_tokens = counts.get("cache_read_tokens", 0)
+    usage.cache_write_tokens = counts.get("cache_write_tokens", 0)

@@ -1,0 +1,93 @@
+"""Anthropic's Messages API, also on Amazon Bedrock and Vertex AI."""
+
+from typing import Final
+
+from evidence_client.fields import Json, as_json, count, get, text
+from evidence_client.protocols.chat import stated_cost
+from evidence_client.responses import Part, Reply
+
+_EVENTS: Final = ("message_delta", "message_stop", "content_block_start", "content_block_delta", "content_block_stop")
+_INPUTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens")
+
+
+def classify(item: object) -> Part | None:
+    kind = text(get(item, "type"))
+    if kind == "message_start":
+        return "first_chunk"
+    if kind == "message" and get(item, "model") is not None:
+        return "response"
+    return "chunk" if kind in _EVENTS else None
+
+
+def read_response(response: object, reply: Reply) -> None:
+    reply.set_model(get(response, "model"))
+    reply.id = get(response, "id") or reply.id
+    for block in get(response, "content") or ():
+        reply.has_output = True
+        _read_block(block, reply)
+    reply.finish(get(response, "stop_reason"))
+    read_usage(get(response, "usage"), reply)
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    reply.expects_end = True
+    event = get(chunk, "type")
+    if event == "content_block_delta":
+        reply.has_output = True
+    elif event == "content_block_start":
+        _read_block(get(chunk, "content_block"), reply)
+    elif event == "message_start":
+        read_response(get(chunk, "message"), reply)
+        reply.usage.output_tokens = None  # a placeholder; the count comes at the end
+    elif event == "message_delta":
+        reply.is_complete = True
+        reply.finish(get(get(chunk, "delta"), "stop_reason"))
+        read_usage(get(chunk, "usage"), reply)
+    elif event == "message_stop":
+        reply.is_complete = True
+    elif event == "error":
+        reply.failed = True
+
+
+def _read_block(block: object, reply: Reply) -> None:
+    """Read a content block: one of the type `fallback` says that another model takes over."""
+    if get(block, "type") == "fallback":
+        reply.fell_back = True
+        reply.set_model(get(get(block, "to"), "model"))
+
+
+def read_usage(reported: object, reply: Reply) -> None:
+    """Read a `usage`. Those of a stream are cumulative, and leave out what has not changed."""
+    bill = reply.bill
+    report = bill.report
+    for name, value in as_json(reported).items():
+        if value or name not in report:
+            report[name] = value
+    if count(report, "input_tokens") is None:
+        return
+
+    bill.api = "messages"
+    bill.set_option("service_tier", report.get("service_tier"))
+    bill.set_option("speed", report.get("speed"))
+    reply.stated_cost = stated_cost(report)
+
+    steps = [report]
+    iterations = report.get("iterations") or []
+    if any(iteration.get("type") != "message" for iteration in iterations):
+        steps = iterations  # fallbacks, advisors and compaction have rates of their own, and are not in the totals
+        bill.is_complete = False
+    for step in steps:
+        if step.get("type") == "fallback_message":
+            reply.fell_back = True
+            reply.set_model(step.get("model"))
+
+    usage = reply.usage
+    usage.input_tokens = _total(steps, *_INPUTS)
+    usage.cache_read_tokens = _total(steps, "cache_read_input_tokens")
+    usage.cache_write_tokens = _total(steps, "cache_creation_input_tokens")
+    if count(report, "output_tokens") is not None:
+        usage.output_tokens = _total(steps, "output_tokens")
+
+
+def _total(steps: list[Json], *names: str) -> int:
+    return sum(count(step, name) or 0 for step in steps for name in names)

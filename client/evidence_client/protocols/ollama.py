@@ -1,0 +1,29 @@
+"""Ollama's own API. Its models run on the service's machines, so they have no list price."""
+
+from evidence_client.fields import count, get
+from evidence_client.responses import Part, Reply
+
+
+def classify(item: object) -> Part | None:
+    done = get(item, "done")
+    if not isinstance(done, bool) or get(item, "model") is None:
+        return None
+    return "response" if done else "chunk"
+
+
+def read_response(response: object, reply: Reply) -> None:
+    reply.set_model(get(response, "model"))
+    reply.is_complete = True
+    reply.finish(get(response, "done_reason"))
+    reply.usage.input_tokens = count(response, "prompt_eval_count")
+    reply.usage.output_tokens = count(response, "eval_count")
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    reply.expects_end = True
+    if not reply.has_output:
+        reply.set_model(get(chunk, "model"))
+        message = get(chunk, "message") or chunk
+        reply.has_output = any(get(message, name) for name in ("content", "response", "thinking", "tool_calls"))
+    if get(chunk, "done"):
+        read_response(chunk, reply)

@@ -1,0 +1,72 @@
+"""Results and events of pydantic-ai's agents. A result covers all model requests of the agent's run."""
+
+from contextlib import suppress
+from typing import Any
+
+from evidence_client.fields import count, get
+from evidence_client.responses import Part, Reply
+
+
+def classify(item: object) -> Part | None:
+    if hasattr(type(item), "new_messages") or (get(item, "kind") == "response" and get(item, "parts") is not None):
+        return "response"
+    return "chunk" if isinstance(get(item, "event_kind"), str) else None
+
+
+def is_streaming(result: object) -> bool:
+    """Return whether this is the result of `run_stream`, which the service has yet to read."""
+    return hasattr(type(result), "stream_text") and hasattr(type(result), "new_messages")
+
+
+def read_response(response: object, reply: Reply) -> None:
+    responses = _model_responses(response)
+    if not responses:
+        return
+    last = responses[-1]
+    reply.set_model(get(last, "model_name"))
+    reply.has_output |= bool(get(last, "parts"))
+    attempts = [attempt for message in responses for attempt in get(message, "failed_attempts") or ()]
+    reply.fell_back |= any(get(attempt, "kind") == "fallback" for attempt in attempts)
+
+    if get(last, "state") in ("incomplete", "interrupted"):
+        reply.failed |= get(response, "is_complete") is not False  # it was read to its end, which came too early
+        return
+    details = get(last, "provider_details")
+    if get(details, "refusal") or get(details, "finish_reason") == "refusal":
+        reply.ending = "refused"
+    reply.is_complete = True
+    reply.finish(get(last, "finish_reason"))
+
+    billed = [request for request in (*responses, *attempts) if get(request, "usage") is not None]
+    if all(count(get(request, "usage"), "input_tokens") for request in billed):  # 0 if a provider reports nothing
+        _read_usage(billed, reply)
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    event = get(chunk, "event_kind")
+    if event in ("part_start", "part_delta"):
+        reply.has_output = True
+    elif event == "agent_run_result":
+        read_response(get(chunk, "result"), reply)
+
+
+def _model_responses(result: Any) -> list[object]:  # noqa: ANN401
+    if not hasattr(result, "new_messages"):
+        return [result]
+    responses = [message for message in result.new_messages() if message.kind == "response"]
+    if get(result, "is_complete") is False:
+        responses.append(result.response)
+    return responses
+
+
+def _read_usage(requests: list[object], reply: Reply) -> None:
+    for name in ("input_tokens", "output_tokens", "cache_read_tokens", "cache_write_tokens"):
+        setattr(reply.usage, name, sum(count(get(request, "usage"), name) or 0 for request in requests))
+    with suppress(Exception):  # a request has no price
+        reply.stated_cost = sum(map(_cost, requests))
+
+
+def _cost(request: Any) -> float:  # noqa: ANN401
+    """Return the cost that pydantic-ai has noted, or computes: it notes that of a stream only after its block."""
+    cost = get(get(request, "usage"), "cost")
+    return float(request.cost().total_price if cost is None else cost)

@@ -1,0 +1,73 @@
+"""OpenAI's Responses API."""
+
+from typing import Final
+
+from evidence_client.fields import as_json, count, get, text
+from evidence_client.protocols.chat import stated_cost
+from evidence_client.responses import Part, Reply
+
+BILLED_TOOLS: Final = ("code_interpreter_call", "file_search_call", "image_generation_call")
+"""Their fees are not in the usage."""
+_LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
+
+
+def classify(item: object) -> Part | None:
+    event = text(get(item, "type")) or ""
+    if event.startswith("response."):
+        return "first_chunk" if event == "response.created" else "chunk"
+    return "response" if get(item, "object") == "response" else None
+
+
+def read_response(response: object, reply: Reply) -> None:
+    reply.set_model(get(response, "model"))
+    reply.id = get(response, "id") or reply.id
+    reply.failed |= bool(get(response, "error"))
+    status = get(response, "status")
+    if status in ("queued", "in_progress"):
+        return
+
+    _read_output(get(response, "output") or (), reply)
+    reply.finish(get(get(response, "incomplete_details"), "reason") or status)
+    reply.bill.set_option("service_tier", get(response, "service_tier"))
+    _read_usage(get(response, "usage"), reply)
+
+
+def read_chunk(chunk: object, reply: Reply) -> None:
+    reply.expects_end = True
+    event = get(chunk, "type") or ""
+    if event.endswith(".delta"):
+        reply.has_output = True
+        if event == "response.refusal.delta":
+            reply.ending = "refused"
+    elif (response := get(chunk, "response")) is not None:
+        read_response(response, reply)
+    reply.is_complete |= event in _LAST_EVENTS
+    reply.failed |= event in ("error", "response.failed")
+
+
+def _read_output(output: list[object] | tuple[()], reply: Reply) -> None:
+    searches = 0
+    for item in output:
+        kind = get(item, "type")
+        if kind == "message" and any(get(part, "type") == "refusal" for part in get(item, "content") or ()):
+            reply.ending = "refused"
+        elif kind == "web_search_call" and get(get(item, "action"), "type") in (None, "search"):
+            searches += 1
+        elif kind in BILLED_TOOLS:
+            reply.bill.is_complete = False
+    reply.bill.counts["web_searches"] = searches
+
+
+def _read_usage(reported: object, reply: Reply) -> None:
+    report = as_json(reported)
+    if not count(report, "input_tokens") and not count(report, "output_tokens"):
+        return
+    details = report.get("input_tokens_details")
+    usage = reply.usage
+    usage.input_tokens = count(report, "input_tokens")
+    usage.output_tokens = count(report, "output_tokens")
+    usage.cache_read_tokens = count(details, "cached_tokens") or 0
+    usage.cache_write_tokens = count(details, "cache_write_tokens") or 0
+    reply.bill.api = "responses"
+    reply.bill.report = report
+    reply.stated_cost = stated_cost(report)

@@ -1,0 +1,165 @@
+"""Reads one response or stream into a `Reply`. Only a recognised protocol can show that a call failed or was cut.
+
+Uses private fields: `_hidden_params` of LiteLLM, and `_content` of requests and httpx.
+"""
+
+import json
+import time
+from contextlib import suppress
+from typing import Any, Final
+
+from evidence_client.fields import count, get, text
+from evidence_client.protocols import ModelProtocol, chat, pydantic_ai, recognise
+from evidence_client.responses import Reply
+
+_SNAPSHOTS: Final = ("current_message_snapshot", "current_completion_snapshot")
+_FIRST_ERROR_STATUS: Final = 400
+
+
+class Reader:
+    """Keeps the protocol and the stream of one reply."""
+
+    def __init__(self) -> None:
+        self.reply = Reply()
+        self.protocol: ModelProtocol | None = None
+        self.stream: Any = None
+        self._last_chunk: object = None
+        self._provider_model: str | None = None
+
+    def is_continued_by(self, item: object) -> bool:
+        """Return whether the item is a further chunk of this reply's stream, or its final message."""
+        reply = self.reply
+        if not reply.is_streamed:
+            return False
+        if item is self.stream:
+            return True
+        if reply.id and (item_id := get(item, "id")):
+            return bool(item_id == reply.id) and not reply.failed
+
+        protocol, part = recognise(item)
+        if part == "response":  # the last chunk of Gemini and Ollama
+            return protocol is self.protocol and not reply.is_passed_on and not reply.is_complete
+        return part == "chunk" or (part == "first_chunk" and not reply.is_complete)
+
+    def read(self, item: object) -> None:
+        """Read what a service reports that is not a stream: a whole response, or one chunk."""
+        reply = self.reply
+        if (status := http_status(item)) is not None:
+            self._read_http(item, status)
+            return
+
+        protocol, part = recognise(item)
+        self.protocol = protocol or self.protocol
+        if part in ("chunk", "first_chunk"):
+            if reply.ended_at is None:
+                self.read_chunk(item)
+        elif pydantic_ai.is_streaming(item):  # it exists once output begins; `read_end` reads it
+            self.stream = item
+            reply.is_streamed = True
+            reply.has_output = True
+            reply.first_token_at = reply.first_token_at or time.perf_counter()
+        else:
+            reply.is_complete = True
+            reply.has_output = True
+            reply.ended_at = time.perf_counter()
+            if protocol is None:
+                _read_unknown(item, reply)
+            else:
+                protocol.read_response(item, reply)
+            self.read_gateway(item)
+
+    def read_chunk(self, chunk: object) -> None:
+        reply = self.reply
+        reply.is_streamed = True
+        reply.is_observed = True
+        self._last_chunk = chunk
+
+        if self.protocol is None and not isinstance(chunk, (str, bytes)):
+            self.protocol, _ = recognise(chunk)
+        if self.protocol is None:
+            reply.has_output |= bool(chunk)
+            _read_unknown(chunk, reply)
+        else:
+            self.protocol.read_chunk(chunk, reply)
+
+        if reply.first_token_at is None:
+            self.read_gateway(chunk)
+            if reply.has_output:
+                reply.first_token_at = time.perf_counter()
+
+    def read_end(self) -> None:
+        """Read what an SDK has accumulated of the stream. Never raises."""
+        with suppress(Exception):
+            if pydantic_ai.is_streaming(self.stream):
+                pydantic_ai.read_response(self.stream, self.reply)
+        for name in _SNAPSHOTS:
+            with suppress(Exception):  # other streams have none, and the SDKs assert that a chunk has arrived
+                self._read_snapshot(getattr(self.stream, name))
+        with suppress(Exception):
+            self.read_gateway(self._last_chunk)
+
+    def read_exhausted(self) -> None:
+        """Judge a stream that ended without an error: SDKs raise none if a proxy closes it in the middle."""
+        reply = self.reply
+        if reply.expects_end or self._last_chunk is None:
+            reply.failed |= not reply.is_complete
+        else:
+            reply.is_complete = True
+
+    def read_gateway(self, response: object) -> None:
+        """Read what LiteLLM adds. Its chunks name the requested model, not the one that answered."""
+        reply = self.reply
+        if hidden := get(response, "_hidden_params"):
+            reply.fell_back |= bool(count(get(hidden, "additional_headers"), "x-litellm-attempted-fallbacks"))
+            self._provider_model = text(get(hidden, "provider_response_model")) or self._provider_model
+        reply.set_model(self._provider_model)
+        if not hidden or reply.ended_at is None:
+            return
+
+        if reply.usage.output_tokens is None:
+            chat.read_usage(get(hidden, "usage"), reply)
+        if reply.stated_cost is None and not reply.is_streamed:  # that of a stream is set before any output
+            reply.stated_cost = get(hidden, "response_cost") or None  # 0 stands for an unknown price
+
+    def _read_snapshot(self, snapshot: object) -> None:
+        reply = self.reply
+        protocol, _ = recognise(snapshot)
+        if protocol is None or reply.is_complete:
+            return
+        reply.expects_end = True
+        protocol.read_response(snapshot, reply)
+        reply.has_output |= reply.is_complete
+        if not reply.is_complete:
+            reply.usage.output_tokens = None
+
+    def _read_http(self, response: object, status: int) -> None:
+        """Read the status, and a JSON body that has been loaded; any other body is left to the service."""
+        self.reply.has_output = True
+        self.reply.failed |= status >= _FIRST_ERROR_STATUS
+        content = get(response, "_content")
+        if isinstance(content, bytes):
+            with suppress(ValueError):
+                self.read(json.loads(content))
+
+
+def http_status(item: object) -> int | None:
+    """Return the status of a response of requests, httpx, aiohttp or urllib; None for anything else."""
+    if isinstance(item, dict) or get(item, "headers") is None:
+        return None
+    return count(item, "status_code", "status")
+
+
+def _read_unknown(item: object, reply: Reply) -> None:
+    """Read only what means the same everywhere: a model's name, token counts, and an error in place of an answer."""
+    if isinstance(item, (str, bytes)):
+        return
+    reply.set_model(get(item, "model"))
+
+    usage = get(item, "usage")
+    if count(usage, "input_tokens") and not reply.is_streamed:
+        reply.usage.input_tokens = count(usage, "input_tokens")
+        reply.usage.output_tokens = count(usage, "output_tokens")
+
+    if error := get(item, "error"):
+        reply.failed |= text(get(error, "message")) is not None or (isinstance(item, dict) and len(item) == 1)
+        reply.failed |= getattr(item, "model", "") is None  # SDKs make an empty response of any body

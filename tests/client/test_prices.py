@@ -1,0 +1,119 @@
+"""A cost is what the response states, or the list price of all that was billed, or absent."""
+
+import genai_prices
+import pytest
+from anthropic.types.beta import BetaMessage
+from openai.types.chat import ChatCompletion
+
+from evidence_client import Evidence, MemoryPublisher
+from examples.rollback_loop.model_server import responses
+from tests.client.assignments import assigned
+
+
+def cost_of(response, prices=None, cost=None):
+    published = MemoryPublisher()
+    with Evidence(published, prices=prices).run(assigned()) as run:
+        run.answered(response, cost=cost)
+    return published.outcomes[0].get("estimatedCost")
+
+
+def completion(model, tier=None, **usage):
+    usage = {"prompt_tokens": 20_000, "completion_tokens": 500, "total_tokens": 20_500, **usage}
+    return {"object": "chat.completion", "model": model, "service_tier": tier, "usage": usage}
+
+
+def message(model, **usage):
+    return {"type": "message", "model": model, "usage": {"input_tokens": 3000, "output_tokens": 300, **usage}}
+
+
+HOUR = {"cache_creation_input_tokens": 20_000, "cache_creation": {"ephemeral_1h_input_tokens": 20_000}}
+REASONING = {"total_tokens": 22_500, "completion_tokens_details": {"reasoning_tokens": 2000}}
+
+
+@pytest.mark.parametrize(
+    ("vendor", "body", "context"),
+    [
+        ("openai", completion("gpt-5.4", "priority"), {"service_tier": "priority"}),
+        ("openai", completion("gpt-5.4", "flex"), {"service_tier": "flex"}),
+        ("openai", completion("gpt-4o-mini", "default"), None),
+        ("openai", completion("gpt-5.6-sol", prompt_tokens_details={"cache_write_tokens": 19_000}), None),
+        ("openai", completion("gpt-audio", prompt_tokens_details={"audio_tokens": 900}), None),
+        ("x-ai", completion("grok-4.3", **REASONING), None),
+        ("anthropic", message("claude-sonnet-4-6", **HOUR), None),
+        ("anthropic", message("claude-sonnet-4-6", server_tool_use={"web_search_requests": 3}), None),
+        ("anthropic", message("claude-sonnet-4-6", service_tier="batch"), {"processing": "batch"}),
+        ("anthropic", message("claude-opus-5", speed="fast", service_tier="standard"), {"speed": "fast"}),
+    ],
+)
+def test_the_list_price_covers_what_was_billed(vendor, body, context):
+    flavor, parsed = ("default", BetaMessage) if vendor == "anthropic" else ("chat", ChatCompletion)
+    usage = genai_prices.extract_usage(body, provider_id=vendor, api_flavor=flavor).usage
+    price = genai_prices.calc_price(usage, body["model"], provider_id=vendor, price_context=context).total_price
+    assert cost_of(body) == cost_of(parsed.construct(**body)) == pytest.approx(float(price))
+
+
+def test_a_web_search_of_the_responses_api_costs_a_cent():
+    plain = responses("gpt-5.4")[0]
+    assert cost_of(plain | {"output": [{"type": "web_search_call"}] * 2}) - cost_of(plain) == pytest.approx(0.02)
+
+
+def test_cached_tokens_of_claude_behind_a_gateway_cost_the_same():
+    direct = message("claude-sonnet-4-6", input_tokens=1000, output_tokens=500, cache_read_input_tokens=19_000)
+    assert cost_of(completion("anthropic/claude-sonnet-4-6", cache_read_input_tokens=19_000)) == cost_of(direct)
+
+
+def test_an_embedding_has_no_output():
+    embedding = {"model": "text-embedding-3-small", "usage": {"prompt_tokens": 1000, "total_tokens": 1000}}
+    assert cost_of(embedding | {"model": "openai/text-embedding-3-small"}) == pytest.approx(0.00002)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        completion("gpt-5.4", "scale"),
+        completion("our-own-model"),
+        message("claude-sonnet-4-6", speed="warp"),
+        message("claude-sonnet-4-6", iterations=[{"type": "compaction", "input_tokens": 9, "output_tokens": 9}]),
+        responses("gpt-4.1")[0] | {"output": [{"type": "image_generation_call"}]},
+        {"model": "gpt-4.1", "usage": {"input_tokens": 100, "output_tokens": 20, "gpu_seconds": 3}},
+    ],
+)
+def test_without_a_rate_for_all_of_it_there_is_no_cost(body):
+    assert cost_of(body) is None
+
+
+@pytest.mark.parametrize(
+    ("body", "cost"),
+    [
+        (completion("openai/gpt-4.1", cost=0.5), 0.5),
+        (completion("openai/gpt-4.1", cost=0), 0),
+        (completion("a/b", cost=0.25, is_byok=True, cost_details={"upstream_inference_cost": 0.5}), 0.75),
+        (completion("sonar", cost={"total_cost": 0.5}), 0.5),
+        (completion("grok-4.3", cost_in_usd_ticks=5 * 10**9), 0.5),
+        (completion("gpt-4.1") | {"_hidden_params": {"response_cost": 0.5}}, 0.5),
+    ],
+)
+def test_a_stated_cost_is_preferred_to_the_list_price(body, cost):
+    assert cost_of(body) == cost
+
+
+def test_the_services_own_prices_come_first():
+    body = completion("gpt-4.1", cost=0.5)
+    assert [cost_of(body, lambda _: 2, 1), cost_of(body, lambda _: 2), cost_of(body, lambda _: None)] == [1, 2, 0.5]
+
+
+@pytest.mark.parametrize(
+    ("name", "vendor"),
+    [
+        ("us.anthropic.claude-opus-4-6-v1", "aws"),
+        ("global.anthropic.claude-opus-4-6-v1", "aws"),
+        ("bedrock/converse/us.moonshotai.kimi-k3", "aws"),
+        ("arn:aws:bedrock:us-east-1:1:inference-profile/us.amazon.nova-pro-v1:0", "aws"),
+        ("google.gemma-3-27b-it", "aws"),
+        ("claude-opus-4-6@default", "anthropic"),
+    ],
+)
+def test_names_of_bedrock_and_vertex_have_their_price(name, vendor):
+    usage = genai_prices.Usage(input_tokens=3000, output_tokens=300)
+    price = genai_prices.calc_price(usage, name.rpartition("/")[2].removesuffix("@default"), provider_id=vendor)
+    assert cost_of(message(name)) == pytest.approx(float(price.total_price))
