@@ -13,7 +13,6 @@ import typer
 from cli.console import Exit, JsonOption, say, shown_progress
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from contracts.mapping import ABSENCES
 from contracts.text import safe
 from operations.relay.metrics import serving_metrics
 from operations.relay.publisher import Tally
@@ -106,9 +105,7 @@ def _report(
     else:
         lines = [line for topic, tally in sorted(tallies.items()) for line in _tally_lines(topic, tally)]
         lines += _absences(sources)
-        lines += [
-            f"{topic}: {_many(count, 'record')} expired, or without a source file" for topic, count in gone.items()
-        ]
+        lines += [f"{topic}: {_many(count, 'record')} expired before the retry" for topic, count in gone.items()]
         if has_letters:
             lines.append("After a fix, relay the dead letters with: evidence relay --retry")
         say("\n".join(map(safe, lines)) or "Nothing to relay.")
@@ -127,8 +124,7 @@ def _tally_lines(topic: str, tally: Tally) -> Iterator[str]:
 def _absences(sources: Mapping[str, Source]) -> Iterator[str]:
     for source in dict.fromkeys(sources.values()):
         for (field, reason), count in sorted(source.mapping.absent.items()):
-            place = f"{source.file}: events.{field.entry}.fields.{field.name}"
-            yield f"{place}: {field.paths} {ABSENCES[reason]} in {_many(count, 'record')}"
+            yield f"{source.file}: {field.describe(reason)} in {_many(count, 'record')}"
 
 
 def _try(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:

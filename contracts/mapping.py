@@ -54,6 +54,9 @@ class MappedField(NamedTuple):
     name: str
     paths: str
 
+    def describe(self, absence: Absence) -> str:
+        return f"events.{self.entry}.fields.{self.name}: {self.paths} {ABSENCES[absence]}"
+
 
 class SourceMapping:
     """The entries of one source file, compiled."""

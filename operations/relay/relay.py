@@ -149,9 +149,13 @@ class Relay:
                 partition.is_at_end = message.offset() <= partition.end
         elif error.fatal() or (self._stop_at_end and "AUTHORIZATION" in error.name()):
             raise KafkaError(f"cannot read the sources: {error.str()}; check the permissions, and start again")
-        elif error.str() not in self._logged:
-            self._logged.add(error.str())
-            log.warning("cannot read %s: %s", message.topic() or "the sources", error.str())
+        else:
+            self._warn_once(f"cannot read {message.topic() or 'the sources'}: {error.str()}")
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
+            log.warning("%s", safe(text))
 
     def _pause(self, place: Place, offset: int, error: RegistryUnavailable) -> None:
         """Read a partition again from this offset later; the others continue."""
@@ -273,6 +277,10 @@ class Relay:
             left = sum(max(partition.end - partition.next_offset, 0) for partition in self.partitions.values())
             done = sum(tally.records for tally in self.publisher.tallies.values())
             progress(done, done + left)
+            return
+        for source in self.sources.values():  # the first sign of a renamed field
+            for field, absence in source.mapping.absent:
+                self._warn_once(f"{source.file}: {field.describe(absence)} in some records; they are counted")
 
     def _is_done(self) -> bool:
         if not self._stop_at_end or not self._is_assigned:

@@ -34,7 +34,7 @@ class Retry:
         self._admin = await_brokers(settings.librdkafka())
         self.publisher = Publisher(settings, self._admin, give_up=lambda: False)
         self.gone = Counter[str]()
-        """Dead letters whose record has expired, or whose topic has no source file, by topic."""
+        """Dead letters whose record has expired, by topic."""
 
     def dead_letters(self) -> None:
         """Relay the records of all waiting dead letters. Those that fail again get a new one."""
@@ -87,7 +87,11 @@ class Retry:
             if position in letters and letters[position].timestamp == message.timestamp()[1]:
                 self.publisher.relay(self.sources[message.topic()], message, self.publisher.tally(message.topic()))
                 del letters[position]
-        self.gone.update(letter.topic for letter in letters.values())
+        for letter in letters.values():
+            if letter.topic in self.sources:
+                self.gone[letter.topic] += 1
+            else:  # another relay may have its file
+                self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 
     def _commit(self, offsets: list[TopicPartition]) -> None:
         with closing(new_consumer(self._settings, self._group)) as consumer:

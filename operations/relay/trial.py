@@ -14,7 +14,7 @@ from contracts.columns import Kind
 from contracts.dead_letters import Refusal
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.flags import ContractBook
-from contracts.mapping import ABSENCES, MappedEvent, paths_of
+from contracts.mapping import MappedEvent, paths_of
 from contracts.record_paths import Fields, finder, list_paths
 from contracts.records import Record
 from contracts.source_files import EventEntry, Format
@@ -162,8 +162,7 @@ def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJ
         trial.warnings += [f"events.{number}{warning}" for warning in _unmatched(entry, records, matching, known)]
     for (mapped_field, absence), count in source.mapping.absent.items():
         if absence != "no_value":
-            place = f"events.{mapped_field.entry}.fields.{mapped_field.name}"
-            trial.warnings.append(f"{place}: {mapped_field.paths} {ABSENCES[absence]}, in {count} of the records")
+            trial.warnings.append(f"{mapped_field.describe(absence)}, in {count} of the records")
     return trial
 
 

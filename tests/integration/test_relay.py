@@ -170,6 +170,11 @@ def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, c
     assert relayed.units() == {"u0", "u1", "u2", "u3"}
     assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1
 
+    (relayed.settings.sources / "calls.yaml").unlink()
+    relayed.source("other", CALLS)
+    Retry(relayed.settings).dead_letters()
+    assert count_relay_dead_letters(relayed.admin, relayed.settings) == 1  # kept for a relay that has the file
+
     written = [*relayed.settings.topics, relay_dead_letter_topic(relayed.settings)]
     values = [(message.key(), message.value(), message.headers()) for name in written for message in relayed.read(name)]
     assert PROMPT not in f"{values}{caplog.text}{retried.stdout}{retried.stderr}"
@@ -201,7 +206,7 @@ def test_a_failing_registry_pauses_only_its_sources(relayed):
     assert f'evidence_relay_dead_letters_total{{topic="{tickets}"}} 0.0' in metrics
 
 
-def test_relays_share_partitions_and_follow_their_files(relayed):
+def test_relays_share_partitions_and_follow_their_files(relayed, caplog):
     first = relayed.source("calls", CALLS, partitions=4)
     with relayed.relaying() as one, relayed.relaying() as other:
         until(lambda: len(one.partitions) == len(other.partitions) == 2)
@@ -210,7 +215,8 @@ def test_relays_share_partitions_and_follow_their_files(relayed):
 
         second = relayed.source("more", CALLS)
         (relayed.settings.sources / "calls.yaml").unlink()
-        relayed.publish(second, [call(50)])
+        relayed.publish(second, [call(50, ok=None)])
+        until(lambda: "more.yaml: events.1.fields.resolved: ok has no value" in caplog.text)
         until(lambda: len(relayed.units()) == 51)
         until(lambda: [source.topic for source in relayed.progress().sources] == [second])
     assert len(relayed.read(relayed.settings.outcomes_topic)) == 51
