@@ -1,12 +1,14 @@
 """The command `evidence relay`."""
 
 import json
+import os
 import signal
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -23,6 +25,8 @@ from operations.relay.trial import Trial, try_sources
 from pipeline.clock import Clock
 from pipeline.settings import Settings, load
 from pipeline.telemetry.logs import configure
+
+_STOP_S: Final = 20
 
 
 def relay(  # noqa: PLR0913 - the options of the command
@@ -76,10 +80,19 @@ def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     instance = Relay(settings, stop, stop_at_end=stop_at_end)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
+    threading.Thread(target=_end_in_time, args=(stop,), daemon=True).start()
     with serving_metrics(settings, instance), shown_progress("records") as progress:
         instance.run(progress)
     if not stop.is_set():
         _report(instance.publisher.tallies, instance.sources, {}, as_json=as_json)
+
+
+def _end_in_time(stop: threading.Event) -> None:
+    """Exit if stopping takes long: without brokers, librdkafka may wait for ever to commit or to leave its group."""
+    stop.wait()
+    time.sleep(_STOP_S)
+    typer.echo("evidence: the brokers do not answer; the next relay continues from the last commit", err=True)
+    os._exit(Exit.UNREACHABLE)
 
 
 def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:

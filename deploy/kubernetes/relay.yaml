@@ -14,6 +14,7 @@ spec:
     spec:
       serviceAccountName: evidence
       enableServiceLinks: false
+      terminationGracePeriodSeconds: 45
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}

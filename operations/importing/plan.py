@@ -24,6 +24,7 @@ from sinks.files.text import cite
 if TYPE_CHECKING:
     from contracts.flag_files import Goal
 
+_NEEDED: Final = ("unit", "variation", "time")
 _NAMES_A_VARIATION: Final = re.compile(
     "|".join([*names.CERTAIN_ROLES["variation"], *names.MAYBE_VARIATION, names.EXPERIMENT.pattern])
 )
@@ -69,7 +70,8 @@ def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: C
     layouts = [find_layout(sheet, choices, (), ()) for sheet in sheets]
     profile = Profile(count_variations(layouts))
     if not profile.variations:
-        raise UnreadableTable(f"no row of {sheets[0].name} has a unit, a time and a variation; check the options")
+        titles = ", ".join(cite(reading.column.title) for role, reading in layouts[0].roles.items() if role in _NEEDED)
+        raise UnreadableTable(f"no row of {sheets[0].name} has values in all of {titles}; name other columns")
     if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
         raise no_variation(layouts[0])
 
@@ -138,7 +140,7 @@ def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricCh
             text += f" To use it, add a metric to {table.contract.file}."
         else:
             uses = _uses(table.layout, column, is_number=column in numbers)
-            answers = [*(Answer(Choices(metrics=(metric,)), metrics) for metric in uses), *answers]
+            answers += [Answer(Choices(metrics=(metric,)), metrics) for metric in uses]
         yield Question(text, answers, "unused")
 
 

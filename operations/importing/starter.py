@@ -109,6 +109,8 @@ def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path)
     """Return the contract for a new file, without saving it."""
     variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # those are bad rows
     if not 1 < len(variations) <= MOST_VARIATIONS:
+        for name in profile.variations.keys() - variations if len(variations) <= 1 else ():
+            raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")
         found = shortened(", ".join(variations), QUOTED_LENGTH) or "none"
         raise SettingsError(
             f"a test needs 2 to {MOST_VARIATIONS} variations, and the data has {found}; check --variation"

@@ -1,5 +1,6 @@
 """Finds the variations among the names that a table has, in whatever spelling."""
 
+import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -64,4 +65,5 @@ def no_variation(layout: TableLayout) -> UnreadableTable:
 
 
 def _folded(name: str) -> str:
-    return " ".join(name.casefold().replace("_", " ").split())
+    words = unicodedata.normalize("NFKC", name).casefold().replace("_", " ").split()
+    return " ".join(words).strip(".*") or name

@@ -15,6 +15,7 @@ from contracts.columns import KINDS, Kind
 from contracts.errors import KafkaError, KafkaUnavailable
 from contracts.mapping import Mapped
 from contracts.text import safe
+from operations.relay.reading import CLIENT_LOG
 from operations.relay.sources import Source
 from pipeline.read.relay_progress import relay_dead_letter_topic
 from pipeline.read.topics import TIMEOUT_S, offsets_of
@@ -81,7 +82,7 @@ class Publisher:
             "delivery.report.only.error": True,
             "on_delivery": self._note_refusal,
         }
-        self._producer = Producer(configuration, logger=log)
+        self._producer = Producer(configuration, logger=CLIENT_LOG)
         self._producer.poll(0)  # fetches the token of OAUTHBEARER
 
     def tally(self, topic: str) -> Tally:

@@ -12,8 +12,6 @@ from contracts.errors import KafkaUnavailable
 from pipeline.read.relay_progress import retry_group
 from pipeline.settings import Settings
 
-log = logging.getLogger(__name__)
-
 Place = tuple[str, int]
 """A topic and a partition."""
 
@@ -22,6 +20,25 @@ WAIT_S: Final = 0.2
 END_OF_PARTITION: Final = KafkaError._PARTITION_EOF  # noqa: SLF001 - its public name
 
 _SILENCE_S: Final = 60.0
+
+
+class _Seldom(logging.Filter):
+    """Passes one line of each kind per `_SILENCE_S`: while brokers are down, librdkafka logs twenty per second."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._next_at: dict[str, float] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        kind = record.getMessage().partition(" ")[0]
+        if time.monotonic() < self._next_at.get(kind, 0):
+            return False
+        self._next_at[kind] = time.monotonic() + _SILENCE_S
+        return True
+
+
+CLIENT_LOG: Final = logging.getLogger(f"{__name__}.librdkafka")
+CLIENT_LOG.addFilter(_Seldom())
 
 
 def new_consumer(settings: Settings, group: str, **more: Any) -> Consumer:  # noqa: ANN401 - settings of librdkafka
@@ -38,7 +55,7 @@ def new_consumer(settings: Settings, group: str, **more: Any) -> Consumer:  # no
         "queued.max.messages.kbytes": 16 * 1024,
         "fetch.queue.backoff.ms": 20,  # the default of a second would leave the queue empty
     }
-    return Consumer(configuration | more, logger=log)
+    return Consumer(configuration | more, logger=CLIENT_LOG)
 
 
 def read_ranges(settings: Settings, ranges: Mapping[Place, range]) -> Iterator[Message]:

@@ -8,16 +8,17 @@ import logging
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 
 from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
+from contracts.records import TopicOffsets
 from contracts.text import safe
 from contracts.times import to_microseconds
 from operations.relay.formats import Formats
@@ -36,8 +37,6 @@ COMMIT_S: Final = 2.0
 
 PATIENCE_S: Final = 60.0
 """How long `--stop-at-end` waits for the registry."""
-
-_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -76,16 +75,16 @@ class Relay:
             raise no_sources(settings)
 
         topic_offsets(settings)
-        self._admin = await_brokers(settings.librdkafka())
+        admin = await_brokers(settings.librdkafka())
         self._started_at = self._clock.now()
-        self._at_start = offsets_of(self._admin, self.sources)
+        self._at_start = offsets_of(admin, self.sources)
         for topic in self.sources.keys() - self._at_start.keys():
             problem = f"the topic {topic} does not exist; correct {self.sources[topic].file}"
             if stop_at_end:
                 raise TopicsUnfit(problem)
             log.warning("%s, or wait for the topic", problem)
 
-        self.publisher = Publisher(settings, self._admin, self._gives_up)
+        self.publisher = Publisher(settings, admin, self._gives_up)
         self.partitions: dict[Place, SourcePartition] = {}
         self._is_assigned = False
         self._stopped_at_s: float | None = None
@@ -204,12 +203,11 @@ class Relay:
 
     def _take(self, consumer: Consumer, assigned: list[TopicPartition]) -> None:
         """Continue where the group has committed. Commit at once, so that workers know of new partitions."""
-        commits, topics = self._insist(
-            lambda: (consumer.committed(assigned, TIMEOUT_S), offsets_of(self._admin, {at.topic for at in assigned}))
-        )
+        commits, topics = self._look_up({at.topic for at in assigned})
         self.partitions = {}
-        for commit in commits:
-            topic, number = commit.topic, commit.partition
+        for unknown in assigned:
+            topic, number = unknown.topic, unknown.partition
+            commit = commits.get((topic, number), unknown)
             first = topics[topic].first.get(number, 0) if topic in topics else 0
             if 0 <= commit.offset < first:
                 log.error("%s/%d: %d records expired before they were relayed", topic, number, first - commit.offset)
@@ -222,14 +220,10 @@ class Relay:
         consumer.resume(assigned)
         self._is_assigned = True
         self._commit()
-        self._send_offsets([*self._removed_sources()])
+        # Without a mark, a topic that has no source file any more holds no windows.
+        removed = [commit for commit in commits.values() if commit.metadata and commit.topic not in self.sources]
+        self._send_offsets([TopicPartition(commit.topic, commit.partition, commit.offset) for commit in removed])
         log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))
-
-    def _removed_sources(self) -> Iterable[TopicPartition]:
-        """Yield offsets without a mark for topics that have no source file any more, so that they hold no windows."""
-        for commit in self._insist(lambda: committed_offsets(self._admin, relay_group(self._settings))):
-            if commit.metadata and commit.topic not in self.sources:
-                yield TopicPartition(commit.topic, commit.partition, commit.offset)
 
     def _release(self, consumer: Consumer, revoked: list[TopicPartition]) -> None:
         if self.partitions:
@@ -240,14 +234,16 @@ class Relay:
         self.partitions = {}
         self._is_assigned = False
 
-    def _insist(self, ask: Callable[[], _T]) -> _T:
-        """Repeat a request until the brokers answer, or the relay is stopped."""
+    def _look_up(self, topics: Collection[str]) -> tuple[dict[Place, TopicPartition], dict[str, TopicOffsets]]:
+        """Return the group's offsets and the state of topics, once the brokers answer."""
         while True:
             try:
-                return ask()
-            except (KafkaException, KafkaUnavailable) as error:
+                admin = await_brokers(self._settings.librdkafka())
+                commits = committed_offsets(admin, relay_group(self._settings))
+                return {(commit.topic, commit.partition): commit for commit in commits}, offsets_of(admin, topics)
+            except KafkaUnavailable as error:
                 if self._stop.wait(1):
-                    raise KafkaUnavailable("the brokers do not answer; see whether they are up") from None
+                    raise
                 log.warning("cannot take over partitions yet: %s", error)
 
     def _reload(self) -> None:

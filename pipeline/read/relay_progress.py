@@ -6,7 +6,6 @@ topic, events after its mark may still come, so no window closes beyond it. That
 
 import re
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -107,15 +106,19 @@ class RelayWatch:
         """Read the progress once. Raises KafkaUnavailable if no broker answers."""
         self._settings = settings
         self._clock = clock
-        self._client = await_brokers(settings.librdkafka())
+        self._client: AdminClient | None = await_brokers(settings.librdkafka())
         self.progress: RelayProgress | None = None
         self.refresh()
 
     def refresh(self) -> RelayProgress | None:
         """Read the progress again; while the brokers do not answer, the last one stays."""
-        with suppress(KafkaError):
+        try:
+            if self._client is None:
+                self._client = await_brokers(self._settings.librdkafka())
             self._client.poll(0)  # renews the token of OAUTHBEARER
             self.progress = read_relay_progress(self._client, self._settings, self._clock())
+        except KafkaError:
+            self._client = None  # see `committed_offsets`
         return self.progress
 
     def backlog(self) -> int:
@@ -167,7 +170,11 @@ def count_relay_dead_letters(client: AdminClient, settings: Settings) -> int:
 
 
 def committed_offsets(client: AdminClient, group: str) -> list[Any]:
-    """Return a group's offsets as confluent-kafka's `TopicPartition`. Raises KafkaUnavailable."""
+    """Return a group's offsets as confluent-kafka's `TopicPartition`.
+
+    Raises KafkaUnavailable. Use a new client after that: once the group's coordinator has restarted, this request of
+    librdkafka (2.16) can time out for good.
+    """
     request = [ConsumerGroupTopicPartitions(group)]
     try:
         answer = client.list_consumer_group_offsets(request, request_timeout=TIMEOUT_S)[group].result()

@@ -89,7 +89,7 @@ OPEN = {
     "a total in each row": ({"ticket": several, "cost": lambda n, _: n // 6 + 0.5}, ("open", "--metric cost:sum")),
     "rows of few users": ({"distinct_id": lambda n, _: f"u{n % 40}"}, ("open", "--unit distinct_id")),
     "numbered customers": ({"org": lambda n, _: n % 40}, ("open", "--unit org")),
-    "words": ({"state": share(0.9, 0.6, "done", "stuck")}, ("unused", "--metric state=done:increase")),
+    "words": ({"state": share(0.9, 0.6, "done", "stuck")}, ("unused", "--ignore state")),
     "empty cells": (
         {"exception": lambda n, x: f"no. {n}" if n % 2 and x < 0.3 else ""},
         ("unused", "--ignore exception"),
@@ -115,6 +115,13 @@ def test_what_is_open_is_asked_and_the_first_answer_settles_it(user, columns, ex
         assert plan.questions[0].text not in [question.text for question in again.questions]
 
 
+def test_one_value_of_a_column_can_be_a_metric(user):
+    plan = user.plan(tickets(state=share(0.9, 0.6, "done", "stuck")), metrics=["state=done:increase"])
+    assert (plan.questions, metrics(plan)) == ([], {"state_done": ("primary", "increase", "any")})
+    with pytest.raises(UnreadableTable, match="no row has 'Dne' in 'state'; it has 'done'"):
+        user.plan(tickets(state=lambda *_: "done"), metrics=["state=Dne"])
+
+
 def test_the_column_with_a_control_is_the_variation(user):
     plan = user.plan(
         tickets(variation=None, age_group=lambda _, x: ("18-34", "35+")[x < 0.5], split=lambda n, _: ARMS[n % 2])
@@ -124,7 +131,7 @@ def test_the_column_with_a_control_is_the_variation(user):
 
 def test_a_stray_spelling_is_no_variation(user):
     rows = tickets()
-    rows[0]["variation"], rows[2]["variation"] = "Control", "contrl"
+    rows[0]["variation"], rows[2]["variation"], rows[4]["variation"] = "Control", "contrl", "\uff43ontrol."
     assert [row.line for row in user.imports("x.csv", *rows).bad_rows] == [4]
     assert user.query("SELECT variation, count(*) FROM units_x GROUP BY ALL") == [("candidate", 200), ("control", 199)]
 

@@ -1,7 +1,13 @@
 """A partition's watermark stays behind what the relays have published, and it has read."""
 
+from itertools import count
+from types import SimpleNamespace
+
+from contracts.errors import KafkaUnavailable
 from contracts.records import TopicOffsets
-from pipeline.read.relay_progress import RelayLimit, RelayProgress, SourceProgress
+from pipeline.read import relay_progress
+from pipeline.read.relay_progress import RelayLimit, RelayProgress, RelayWatch, SourceProgress
+from pipeline.settings import Settings
 
 
 def progress(through, end):
@@ -39,3 +45,23 @@ def test_the_watermark_does_not_reverse():
     limit = RelayLimit(0, 10)
     limit.follow(progress(0, 0))
     assert limit.apply(900, 500, {"outcomes": 0}) == 500
+
+
+def test_a_worker_sees_progress_again_after_the_broker_was_away(monkeypatch):
+    """A client that has lost the group's coordinator may never find it again."""
+    clients = []
+
+    def connect(_):
+        clients.append(SimpleNamespace(poll=lambda _: None, is_lost=False))
+        return clients[-1]
+
+    def read(client, _settings, now):
+        if client.is_lost:
+            raise KafkaUnavailable("timed out")
+        return progress(now, 0)
+
+    monkeypatch.setattr(relay_progress, "await_brokers", connect)
+    monkeypatch.setattr(relay_progress, "read_relay_progress", read)
+    watch = RelayWatch(Settings(), count(1).__next__)
+    clients[0].is_lost = True
+    assert [watch.refresh().through for _ in range(2)] == [1, 3]
