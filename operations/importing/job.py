@@ -153,14 +153,17 @@ class Import:
 
         questions = plan.questions
         settling = settling_choices(self._request.choices, questions)
+        texts = [*map(str, questions)]
+        if len(texts) > 1:
+            texts[-1] += " The command below takes the first answer to each question; change those that are wrong."
         self._result.findings = findings = ImportFindings(
-            [str(question) for question in questions if question.severity != "unused"],
-            [str(question) for question in questions if question.severity == "unused"],
+            [text for text, question in zip(texts, questions, strict=True) if question.severity != "unused"],
+            [text for text, question in zip(texts, questions, strict=True) if question.severity == "unused"],
             [replace(self._request, choices=choices).command() for choices in settling],
         )
         is_unfit = any(question.severity == "unfit" for question in questions)
         if is_unfit or (questions and not self._request.local):
-            lines = [*map(str, questions[1:]), *(f"Possible command: {command}" for command in findings.commands)]
+            lines = [*texts[1:], *(f"Possible command: {command}" for command in findings.commands)]
             if lines:
                 self._dialogue.note("\n".join(lines))
             if is_unfit:

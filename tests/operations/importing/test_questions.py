@@ -184,11 +184,19 @@ def test_the_printed_command_settles_all_questions(user):
     findings = user.imports("x.csv", *rows).findings
     assert len(findings.open_questions) == 2
     assert user.contract("x").rollback_rules == {}
+    assert user.readout("x").proposal is None
 
     [command] = findings.commands
     assert command.endswith("x.csv --control small --metric hallucinated:decrease --metric cost")
     assert "Roll back tiny\nWorse on hallucinated" in run(user, *shlex.split(command)[1:]).stdout
     assert user.query("SELECT count(*) FROM facts") == [(2_000,)]
+
+
+def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(user):
+    user.imports("x.csv", *tickets(1_000, solved=share(0.4, 0.7), state=share(0.9, 0.6, "done", "stuck")))
+    assert user.readout("x").proposal is None
+    user.imports("x.csv", ignored=("state",))
+    assert user.readout("x").proposal == "expand"
 
 
 def test_a_terminal_asks(user):
