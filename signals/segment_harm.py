@@ -28,6 +28,7 @@ from signals.windows import Floats, Sightings, together
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.flag_views import view_name
 from sinks.query.metrics import aggregated, as_counted
+from sinks.query.session import configure_for_entries
 from sinks.query.sql_text import literal, quoted
 from sinks.query.unit_views import units_query
 from sinks.views import reading
@@ -97,7 +98,8 @@ class SegmentHarm(Detector[SegmentRule]):
             return together([]) if found is None else self._as_series(found)
 
     def _read_units(self, version: str, connection: duckdb.DuckDBPyConnection) -> pa.Table | None:
-        connection.execute("SET threads = 1; SET memory_limit = '1GB'")  # it runs beside a worker
+        configure_for_entries(connection)
+        connection.execute("SET threads = 1")  # it runs beside a worker
         rows = connection.sql("SELECT contract_version, epoch, text FROM source.contracts ORDER BY rowid").fetchall()
         epoch = {known: epoch for known, epoch, _ in rows}.get(version)
         if epoch is None or self.contract.control is None:

@@ -90,8 +90,9 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if values.calls is None:
         ladder = _ladder(total, weights, quantile, _effective_size(weights))
     else:
-        calls = values.calls[rows] if isinstance(rows, slice) else values.calls.take(rows)
-        ladder = _ladder_of_calls(calls if has_value.all() else calls.filter(has_value), weights, quantile)
+        is_slice = isinstance(rows, slice) and has_value.all()  # which copies nothing
+        calls = values.calls[rows] if is_slice else values.calls.take(np.arange(len(values.total))[rows][has_value])
+        ladder = _ladder_of_calls(calls, weights, quantile)
     arm = _quantile_arm(ladder, weights)
     return replace(sample, arm=arm, ladder=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
 
@@ -151,7 +152,8 @@ def _ladder_of_calls(calls: pa.ListArray, weights: Floats, quantile: float) -> l
     """Return the same over single calls. Those of one unit are alike, so they count as fewer."""
     values = calls.flatten().to_numpy()
     size = pc.list_value_length(calls).to_numpy()
-    call_weights = np.repeat(weights, size)
+    is_even = weights.min() == weights.max()  # as with one period; then the weights of calls take no memory
+    call_weights = np.broadcast_to(weights[:1], len(values)) if is_even else np.repeat(weights, size)
     estimate = weighted_quantile(values, call_weights, np.array(quantile))
 
     calls_below = np.add.reduceat(values <= estimate, np.cumsum(size) - size, dtype=np.int32)

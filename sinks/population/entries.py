@@ -45,6 +45,7 @@ class Entries:
     ) -> Self:
         reader = EntryReader(connection, history, query, progress)
         unordered = _collect(reader.read())
+        pa.system_memory_pool().release_unused()  # also what DuckDB has freed
 
         variation = Coded(unordered.pop("variation").to_numpy(), reader.variations)
         order, variations = _find_order(variation, unordered["entered_at"].to_numpy())

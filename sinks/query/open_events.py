@@ -1,6 +1,12 @@
-"""The segments of a snapshot as one Arrow data set, which DuckDB reads when a query needs open events."""
+"""The segments of a snapshot as one Arrow data set, which DuckDB reads when a query needs open events.
 
-from typing import Final
+It relies on DuckDB's calling `scanner(columns=, filter=).to_reader()` on a data set, also on one of a subclass.
+"""
+
+from collections.abc import Sequence
+from itertools import accumulate, groupby
+from types import SimpleNamespace
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -15,6 +21,22 @@ from sinks.query.snapshot import Snapshot, missing_error
 from sinks.storage import Storage, is_bucket, parallel
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+
+
+_ROWS_AHEAD: Final = 500_000
+
+
+class _Segments(ds.FileSystemDataset):  # type: ignore[misc]
+    """Reads one part after another. Arrow would decode all files at once, however slowly a query takes their rows."""
+
+    parts: Sequence[ds.Dataset]
+
+    def scanner(self, **options: Any) -> Any:  # noqa: ANN401 - those of Arrow
+        if len(self.parts) <= 1:
+            return super().scanner(**options)
+        batches = (batch for part in self.parts for batch in part.to_batches(**options))
+        reader = pa.RecordBatchReader.from_batches(self.parts[0].scanner(**options).projected_schema, batches)
+        return SimpleNamespace(to_reader=lambda: reader)  # a real scanner would read ahead again
 
 
 def segments_dataset(place: str, storage: Storage, snapshot: Snapshot) -> ds.Dataset:
@@ -34,7 +56,11 @@ def segments_dataset(place: str, storage: Storage, snapshot: Snapshot) -> ds.Dat
 
     # As texts, since DuckDB would read the dictionary of the first file for all others.
     schema = pa.schema([pa.field("partition", pa.int32()), *map(_as_list, utf8(EVENT))])
-    return ds.FileSystemDataset(fragments, schema, arrow, file_system)
+    dataset = _Segments(fragments, schema, arrow, file_system)
+    rows_so_far = accumulate(segment.rows for _, segment in snapshot.segments)
+    parts = groupby(zip(fragments, rows_so_far, strict=True), key=lambda pair: pair[1] // _ROWS_AHEAD)
+    dataset.parts = [ds.FileSystemDataset([each for each, _ in part], schema, arrow, file_system) for _, part in parts]
+    return dataset
 
 
 def _fetch_shared(storage: Storage, snapshot: Snapshot) -> dict[str, str]:

@@ -13,10 +13,11 @@ def configure(connection: duckdb.DuckDBPyConnection) -> None:
 
 
 def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
-    """Prepare a connection for the queries of `sinks.population`, whose joins have their smaller side on the right."""
+    """Prepare a connection for our own queries of all units, whose joins have their smaller side on the right."""
     connection.execute("""
         SET memory_limit = '900MB';  -- beyond it, DuckDB spills to disk
-        SET streaming_buffer_size = '50MB';  -- so that it keeps working while Python takes the rows
+        SET allocator_background_threads = true;  -- they return what a query has freed, so that Python can use it
+        SET streaming_buffer_size = '20MB';  -- so that it keeps working while Python takes the rows
         SET preserve_insertion_order = false;
         -- DuckDB cannot estimate Arrow data, and would build hash tables from the larger side of a join. It would also
         -- share scans of the same files, which then read the columns of all.
