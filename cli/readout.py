@@ -38,13 +38,14 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         raise SettingsError("--from reads the experiment that was saved; leave out --experiment")
     observed = _read_saved(flag, saved) if saved else _read_lake(flag, experiment)
     result = compute(observed)
+    trace_url = load().trace_url
 
     if save is not None:
         write(save, text_to_save(observed))
     if html is not None:
         from readout.web.page import page  # noqa: PLC0415
 
-        write(html, page(result))
+        write(html, page(result, trace_url=trace_url))
     if as_json:
         say(msgspec.json.encode(result).decode())
     else:
@@ -53,7 +54,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         from readout.terminal import rendered  # noqa: PLC0415
 
         console = Console(width=None if sys.stdout.isatty() else 120)
-        console.print(rendered(result, console.width), crop=False)
+        console.print(rendered(result, console.width, trace_url), crop=False)
 
 
 def _read_lake(flag: str, experiment: str | None) -> "Observed":

@@ -239,6 +239,11 @@ class MetricDefinition(_Block):
         None,
         description=f"{_MARGIN}Without it, a guardrail metric may be `10%` worse, as long as no harm is shown.",
     )
+    measured_in: Annotated[str, Field(min_length=1, max_length=12)] | None = Field(
+        None,
+        description="What readouts write beside the values, such as `ms` or `EUR`. Without it, the end of the field's "
+        "name says so, as in `latencyMs` or `cost_usd`; `estimatedCost` is in US dollars.",
+    )
 
 
 class RatioDefinition(_Block):

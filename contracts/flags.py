@@ -40,6 +40,13 @@ ALLOWED_EARLINESS: Final = 10_000_000
 
 Services round times to whole seconds, and the clocks of two machines differ by a few.
 """
+_MEASURES: Final = {
+    **dict.fromkeys(["ms", "millis", "milliseconds"], "ms"),
+    **dict.fromkeys(["s", "sec", "secs", "seconds"], "s"),
+    "minutes": "min",
+    "hours": "h",
+    **{currency.lower(): currency for currency in ("USD", "EUR", "GBP")},
+}
 DIMENSIONS: Final[Mapping[str, str]] = {
     "model_route": "modelRoute",
     "prompt_version": "promptVersion",
@@ -130,6 +137,8 @@ class Metric:
     """What an event must have to count."""
     after_us: int = 0
     """Events count from this long after the window's start; with 0, also those that are a little early."""
+    measured_in: str | None = None
+    """What its values are in, such as `ms`; None if that is unknown."""
 
     @property
     def least_age(self) -> int:
@@ -166,6 +175,11 @@ class Ratio:
     def unit(self) -> str | None:
         """The unit of both metrics."""
         return self.numerator.unit
+
+    @property
+    def measured_in(self) -> str | None:
+        """That of the numerator, unless the denominator has one too."""
+        return None if self.denominator.measured_in else self.numerator.measured_in
 
     @property
     def window_us(self) -> int:
@@ -369,6 +383,7 @@ def _metric(name: str, of: MetricDefinition, role: Role, flag_key: str) -> Metri
     reads: MetricSource = "table" if of.columns else "guardrail" if of.guardrail else "outcome"
     fields = {"outcome": of.field, "guardrail": "value", "table": of.columns.value if of.columns else None}
     aggregate: Aggregate = "mean" if of.aggregate == "each" else of.aggregate
+    has_amounts = of.kind != "proportion" and traits(aggregate).reads_values and aggregate not in {"any", "all"}
     return Metric(
         name=name,
         event=of.guardrail or of.event or "",
@@ -387,7 +402,16 @@ def _metric(name: str, of: MetricDefinition, role: Role, flag_key: str) -> Metri
         table=_table(of, flag_key),
         where=tuple(Condition.of(field, values) for field, values in sorted(of.where.items())),
         after_us=of.after or 0,
+        measured_in=of.measured_in or (_named_measure(fields[reads]) if has_amounts else None),
     )
+
+
+def _named_measure(field: str | None) -> str | None:
+    """Return the unit of measurement with which the name of a field ends."""
+    if field == "estimatedCost":  # of the client, whose list prices are in US dollars
+        return "USD"
+    last_word = re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", field or "")[-1]
+    return _MEASURES.get(last_word.lower())
 
 
 def _table(of: MetricDefinition, flag_key: str) -> Table | None:

@@ -13,6 +13,7 @@ _NEGLIGIBLE: Final = 1e-3  # percent
 _THOUSAND: Final = 1_000
 _MOST: Final = 3  # names in a sentence
 _FAR: Final = timedelta(days=180)
+_CURRENCIES: Final = {"USD": "$", "EUR": "€", "GBP": "£"}
 
 
 def plain(name: str) -> str:
@@ -47,6 +48,21 @@ def amount(value: float | None, kind: str) -> str:
     return (f"{value:.3g}" if abs(value) >= _SMALL or value == 0 else f"{value:.2g}").replace("-", "−")
 
 
+def measured(value: float | None, row: EffectRow) -> str:
+    """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
+    return "–" if value is None else with_unit(amount(value, row.kind), row)
+
+
+def with_unit(number: str, row: EffectRow) -> str:
+    """Return a written number with the unit of a row's metric."""
+    if row.measured_in is None or row.kind == "proportion":
+        return number
+    if symbol := _CURRENCIES.get(row.measured_in):
+        digits = number.lstrip("+−")
+        return number.removesuffix(digits) + symbol + digits
+    return f"{number} {row.measured_in}"
+
+
 def share(value: float) -> str:
     """Return a share of units in percent, with a digit where it is small."""
     return f"{value * 100:.1f}%" if 0 < value < 10 * _SMALL and round(value * 1000) % 10 else f"{value * 100:.0f}%"
@@ -72,7 +88,7 @@ def _as_read(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], 
     if row.relative is not None:
         relative = row.relative, row.relative_low, row.relative_high
         return relative, _in_percent(relative, digits=0), "%"
-    return absolute, lambda value: _sign(value) + amount(abs(value), row.kind), ""
+    return absolute, lambda value: _sign(value) + measured(abs(value), row), ""
 
 
 def _in_percent(figures: Sequence[float | None], digits: int) -> Callable[[float], str]:

@@ -3,30 +3,36 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from itertools import product
 from pathlib import Path
 
 import duckdb
 import numpy as np
 
+from contracts.flag_files import FailureRule, FallbackRule, RollbackRule
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
-from readout.format import listed, to_second
-from readout.observed import INCIDENTS, Losses, Observed, SignalSeen
+from readout.assessment import Assessment
+from readout.format import listed, rounded, to_second
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, INCIDENTS, Losses, Observed, SignalSeen, ordered
 from readout.observing import records, timeline
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
 from readout.observing.segments import choose_attributes, choose_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
+from readout.result import TraceRow
 from readout.saved import Checkpoints
 from readout.thresholds import MANY
 from signals.signal import Signal
 from signals.store import Review, SignalStore
 from sinks.committing.contract_store import Release, releases_of
 from sinks.imports import ImportFindings, import_findings
+from sinks.population.cohort import Both
 from sinks.population.entries import Group
 from sinks.population.entry_query import Progress, no_progress
 from sinks.population.history import History
 from sinks.population.population import PHASE, Population
+from sinks.population.traces import worst_traces
 from sinks.population.traffic import ALWAYS
 from sinks.query.session import configure_for_entries
 from sinks.query.snapshot import longest_window_of
@@ -141,7 +147,7 @@ def _observe(
 
     planned_end = find_planned_end(history, context.releases, entered.since) if observed.phase == "ab" else None
     final_at = planned_end if planned_end and planned_end <= now_us else None
-    return replace(
+    observed = replace(
         observed,
         per_day={name: units_per_day(group, entered) for name, group in groups.items()},
         first=to_datetime(entered.since),
@@ -164,6 +170,18 @@ def _observe(
         ],
         deleted=[*records.describe_deleted(population, entered.since)],
     )
+    return replace(observed, traces=[*dict.fromkeys(_traces(population, observed))])
+
+
+def _traces(population: Population, observed: Observed) -> Iterator[TraceRow]:
+    """Yield traces for the metrics that are worse. Others get none, since each takes another pass over the lake."""
+    contract = population.history.contract
+    assessments = [Assessment(contract, observed, Both(population.control, name)) for name in observed.trials]
+    for metric, assessment in product(ordered(contract), assessments):
+        if assessment.verdict(metric) == "worse":
+            for trace in worst_traces(population, assessment.names.candidate, metric):
+                value = rounded(trace.value) if isinstance(metric, Metric) else None
+                yield TraceRow(metric.name, trace.variation, trace.id, value)
 
 
 def _count_units(connection: duckdb.DuckDBPyConnection, history: History) -> dict[str, int]:
@@ -206,4 +224,17 @@ def _signals(history: History, context: Context, now: int) -> Iterator[SignalSee
                 ended=None if signal.is_open(now) else to_second(to_datetime(signal.ended or 0)),
                 is_severe_issue=signal.kind == "severe_issue",
                 holds=holds,
+                rule=signal.rule,
+                subject=_subject(history.contract.rollback_rules.get(signal.rule)),
             )
+
+
+def _subject(rule: RollbackRule | None) -> str | None:
+    """Return the name of what a rule watches."""
+    match rule:
+        case FallbackRule():
+            return FALLBACK_RATE
+        case FailureRule():
+            return FAILURE_RATE
+        case _:
+            return getattr(rule, "metric", None)

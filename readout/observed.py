@@ -7,7 +7,7 @@ from typing import Final, Literal, get_args
 
 from contracts.comparison import Arm
 from contracts.flags import Contract, Metric, Ratio, Role, Route
-from readout.result import ExperimentRow, PeriodRow, Timeline
+from readout.result import ExperimentRow, PeriodRow, Timeline, TraceRow
 from sinks.imports import ImportFindings
 from sinks.population.cohort import Both
 from sinks.population.history import Phase
@@ -24,6 +24,10 @@ INCIDENTS: Final = {
     "variation_mismatch": "variation_mismatch",
 }
 """What may go wrong after the assignment: the check of a readout, and the column of entries that it is about."""
+
+FALLBACK_RATE: Final = "the fallback rate"
+FAILURE_RATE: Final = "the failure rate"
+"""The names of two shares of units, where a metric's name could stand."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +212,8 @@ class SignalSeen:
     """Whether it reports a single answer that must not happen, rather than a rate."""
     holds: bool = False
     """Whether it is open, or awaits an acknowledgement."""
+    rule: str | None = None
+    subject: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,6 +272,8 @@ class Observed:
     """What the readout lacks because rows were deleted when they were too old, in sentences."""
     imported: ImportFindings | None = None
     """What the import left open, if the test was read from files. It gains no units then."""
+    traces: Sequence[TraceRow] = ()
+    """Examples for the metrics that are worse."""
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 

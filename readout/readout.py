@@ -126,6 +126,7 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
         proofs=[ProofRow(proof.name, name, proof.status, proof.text) for name, own in proofs.items() for proof in own],
         harms=[*filter(None, map(harm_row, objections))],
         periods=[period for each in assessments for period in each.trial.periods],
+        traces=observed.traces,
     )
 
 

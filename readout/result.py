@@ -85,6 +85,9 @@ class SignalRow(Struct, frozen=True):
     """Whether it is open or awaits an acknowledgement, and so keeps its variation from being expanded."""
     ended: datetime | None = None
     """When the harm was over; null if it continues."""
+    rule: str | None = None
+    subject: str | None = None
+    """What the rule watches: a metric, `the fallback rate` or `the failure rate`; null for other rules."""
 
 
 class Step(Struct, frozen=True):
@@ -148,6 +151,8 @@ class DayRow(Struct, frozen=True):
     """By variation."""
     means: Mapping[str, Mapping[str, float]]
     """By metric and variation: the value of the units that were first exposed then."""
+    incidents: Mapping[str, Mapping[str, float]] = {}
+    """The same for `the fallback rate` and `the failure rate`."""
 
 
 class Milestone(Struct, frozen=True):
@@ -192,6 +197,8 @@ class EffectRow(Struct, frozen=True, kw_only=True):
     relative_low: float | None
     relative_high: float | None
     verdict: Verdict
+    measured_in: str | None = None
+    """What the values are in, such as `ms` or `USD`; null if that is unknown."""
 
 
 class MetricRow(EffectRow, frozen=True, kw_only=True):
@@ -260,6 +267,17 @@ class HarmRow(Struct, frozen=True, kw_only=True):
     value: str
     """The segment's value, the recent days, or the name of the rule."""
     text: str
+
+
+class TraceRow(Struct, frozen=True):
+    """A trace of one of the units with the worst values of a metric that is worse."""
+
+    metric: str
+    variation: str
+    """Control, or a candidate that is worse."""
+    trace_id: str
+    value: float | None
+    """The unit's value; null for a ratio."""
 
 
 class TrendPoint(Struct, frozen=True):
@@ -361,3 +379,4 @@ class FullReadout(Readout, frozen=True, kw_only=True):
     proofs: Sequence[ProofRow]
     harms: Sequence[HarmRow]
     periods: Sequence[PeriodRow]
+    traces: Sequence[TraceRow] = ()

@@ -62,7 +62,7 @@ def _cells(metric: Metric | Ratio, variation: str, judgement: Judgement) -> dict
     absolute = _figures(effect.absolute if effect else None)
     relative = _figures(effect.relative if effect else None)
     return {
-        **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal")},
+        **{name: getattr(metric, name) for name in ("name", "role", "kind", "quantile", "goal", "measured_in")},
         "variation": variation,
         "control_value": _value(judgement.comparison.pair.control),
         **dict(zip(("effect", "low", "high"), absolute, strict=True)),

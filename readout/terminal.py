@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from readout import words
-from readout.format import amount, change, day, interval, label, moment, plain
+from readout.format import address_of, change, day, interval, label, measured, moment, plain
 from readout.result import FullReadout, MetricRow, Readout
 from readout.web.charts import MarginScale
 
@@ -29,13 +29,13 @@ Bars have odd numbers: the middle is no change.
 _ANY: Final = 10_000  # a width in which every table fits
 
 
-def rendered(readout: Readout, width: int) -> RenderableType:
-    """Return the readout for a rich console of this width, in the order of the page."""
+def rendered(readout: Readout, width: int, trace_url: str | None = None) -> RenderableType:
+    """Return the readout for a rich console of this width; `trace_url` is the pattern for the address of a trace."""
     why, advice = words.advice(readout)
     parts: list[RenderableType] = []
     for signal in readout.signals:
         if signal.recent:
-            what = f"{_visible(signal.summary)}\nMore: evidence signals {signal.id[:8]}\n"
+            what = f"{_visible(words.of_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
             parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), what))
     parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
     parts.append(Text(f"{readout.question}\n", "dim"))
@@ -52,7 +52,7 @@ def rendered(readout: Readout, width: int) -> RenderableType:
             table.add_row(Text(name, "bold"), Text(plain(step), style), Text(_visible(reason)))
         parts.append(Padding(table, (1, 0, 0, 0)))
     if isinstance(readout, FullReadout):
-        parts += [Padding(each, (1, 0, 0, 0)) for each in _body(readout, width)]
+        parts += [Padding(each, (1, 0, 0, 0)) for each in (*_body(readout, width), *_traces(readout, trace_url))]
     if remarks := words.remarks(readout):
         parts.append(Padding(Text("\n".join(map(_visible, remarks))), (1, 0, 0, 0)))
     return Group(*parts, Padding(_decision(readout), (1, 0)))
@@ -75,7 +75,7 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
         table.add_column("known", no_wrap=True)
         for row, could_be, allowed, known in found:
             name = label(row.name, row.quantile) + (f", {row.variation}" if several else "")
-            table.add_row(Text(name), amount(row.control_value, row.kind), could_be, allowed, known)
+            table.add_row(Text(name), measured(row.control_value, row), could_be, allowed, known)
         yield table
     if notes := words.margins(readout):
         yield Text(" ".join(notes), "dim")
@@ -98,10 +98,21 @@ def _proofs(readout: FullReadout) -> Table:
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
     for proof in readout.proofs:
-        name = label(proof.name) + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
+        name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
         status = Text(words.PROOFS[proof.status], _PROOFS[proof.status])
         table.add_row(Text(name), status, Text(_visible(proof.text), "dim" if proof.status == "shown" else ""))
     return table
+
+
+def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
+    """Yield the traces of each metric that is worse, on lines that are not wrapped, so that they can be copied."""
+    for row, traces in words.traces(readout):
+        lines = [Text(f"Traces for {plain(row.name)}", "bold"), Text(words.how_chosen(readout, row), "dim")]
+        width = max(len(trace.variation) for trace in traces)
+        for trace in traces:
+            address = _visible(address_of(trace.trace_id, trace_url))
+            lines.append(Text.assemble(f"{trace.variation:<{width}}  {address}  ", (words.of_trace(trace, row), "dim")))
+        yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
 
 def _single(readout: FullReadout, scale: MarginScale, length: int) -> Table:
@@ -111,8 +122,8 @@ def _single(readout: FullReadout, scale: MarginScale, length: int) -> Table:
     for row in readout.metrics:
         table.add_row(
             _two(label(row.name, row.quantile), words.notes(row)),
-            _two(amount(row.control_value, row.kind), words.units(row.control_units, row.control_known)),
-            _two(amount(row.value, row.kind), words.units(row.units, row.known)),
+            _two(measured(row.control_value, row), words.units(row.control_units, row.control_known)),
+            _two(measured(row.value, row), words.units(row.units, row.known)),
             *_drawn(row, scale, length),
             _two(change(row), interval(row)),
             _verdict(readout, row),
@@ -128,11 +139,9 @@ def _several(readout: FullReadout, scale: MarginScale, length: int) -> Table:
         rows = [*group]
         first = rows[0]
         name = Text.assemble((label(first.name, first.quantile), "bold"), (f": {readout.control}", "dim"))
-        table.add_row(
-            name, amount(first.control_value, first.kind), words.units(first.control_units, first.control_known)
-        )
+        table.add_row(name, measured(first.control_value, first), words.units(first.control_units, first.control_known))
         for row in rows:
-            figures = amount(row.value, row.kind), words.units(row.units, row.known)
+            figures = measured(row.value, row), words.units(row.units, row.known)
             name = Text.assemble(f"  {row.variation} ", (words.own_control(row, first), "dim"))
             table.add_row(name, *figures, *_drawn(row, scale, length), change(row), _verdict(readout, row))
     return table

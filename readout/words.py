@@ -7,9 +7,9 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from contracts.margins import Margin
-from readout.format import ahead, amount, day, duration, label, listed, moment, unit_name
+from readout.format import ahead, day, duration, label, listed, measured, moment, unit_name
 from readout.reasons import of_test, of_variation, reasons
-from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout
+from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout, SignalRow, TraceRow
 from readout.thresholds import LEAST_CONTRAST
 
 VERDICTS: Final = {
@@ -32,7 +32,13 @@ CHECKS: Final = {
     "refused": "Records refused, or without an exposure",
     "accounted": "Records without a fate",
 }
-PROOFS: Final = {"shown": "shown", "not_shown": "not shown yet", "broken": "broken"}
+PROOFS: Final = {"shown": "no problem found", "not_shown": "not known yet", "broken": "problem"}
+PROOF_NAMES: Final = {
+    "assignment": "Traffic split",
+    "execution": "Model calls",
+    "evidence": "Data quality",
+    "control": "Safety",
+}
 _HEADLINES: Final[Mapping[NextStep, str]] = {
     "start_canary": "Start the canary of {}",
     "start_test": "Start the A/B test of {}",
@@ -100,6 +106,22 @@ def brief(readout: Readout) -> str:
     """Say why, in one sentence."""
     sentences = reasons(readout) if isinstance(readout, FullReadout) and not is_guessed(readout) else []
     return sentences[0] if sentences else summary(readout)
+
+
+def of_signal(readout: Readout, signal: SignalRow) -> str:
+    """Say what a signal reports. Its figures are left out where the reasons have those of the same rule."""
+    harms = readout.harms if isinstance(readout, FullReadout) else ()
+    if any((harm.kind, harm.value, harm.variation) == ("threshold", signal.rule, signal.variation) for harm in harms):
+        return f"{signal.variation} crossed the threshold of {signal.rule}"
+    return signal.summary
+
+
+def action(readout: Readout) -> str | None:
+    """Return how to stop the harm; None if the next step stops nothing."""
+    if readout.proposal not in {"pause", "roll_back"} or readout.imported:
+        return None
+    scoped = readout.decision.scoped if readout.next_step == "exclude_segment" else None
+    return scoped or readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"
 
 
 def is_guessed(readout: Readout) -> bool:
@@ -254,7 +276,7 @@ def _worse(row: MetricRow, change: float | None) -> str:
         return "–"
     scale = abs(row.control_value) if row.allowed.is_relative else 1
     worst = row.control_value + change * scale * (1 if row.goal == "decrease" else -1)
-    return amount(min(max(worst, 0), 1) if row.kind == "proportion" else worst, row.kind)
+    return measured(min(max(worst, 0), 1) if row.kind == "proportion" else worst, row)
 
 
 def verdict(readout: FullReadout, row: EffectRow) -> str:
@@ -278,8 +300,8 @@ def units(of: int, known: float) -> str:
 
 def own_control(row: MetricRow, shown: MetricRow) -> str:
     """Return a variation's value of control if it is not the one shown, as when it ran at other times; else nothing."""
-    own = amount(row.control_value, row.kind)
-    return "" if own == amount(shown.control_value, shown.kind) else f"against {own}"
+    own = measured(row.control_value, row)
+    return "" if own == measured(shown.control_value, shown) else f"against {own}"
 
 
 def notes(row: MetricRow) -> str:
@@ -293,6 +315,29 @@ def notes(row: MetricRow) -> str:
         "chosen after the start" if row.chosen_later else None,
     ]
     return ", ".join(filter(None, found))
+
+
+def traces(readout: FullReadout) -> Iterator[tuple[MetricRow, list[TraceRow]]]:
+    """Yield each metric that has traces, with these."""
+    rows = {row.name: row for row in readout.metrics}
+    for name, own in groupby(() if is_guessed(readout) else readout.traces, key=lambda trace: trace.metric):
+        yield rows[name], [*own]
+
+
+def how_chosen(readout: FullReadout, row: MetricRow) -> str:
+    """Say how the traces of a metric were chosen."""
+    end = "highest" if row.goal == "decrease" else "lowest"
+    what = "numerator" if row.kind == "ratio" else "value"
+    return f"The newest traced {unit_name(row.unit or readout.unit)} with the {end} {what}s; not a random sample."
+
+
+def of_trace(trace: TraceRow, row: MetricRow) -> str:
+    """Return the value of a trace's unit; nothing for a ratio."""
+    if trace.value is None:
+        return ""
+    if row.kind == "proportion" and trace.value in {0, 1}:
+        return "yes" if trace.value else "no"
+    return measured(trace.value, row)
 
 
 def remarks(readout: Readout) -> list[str]:

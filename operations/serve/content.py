@@ -69,8 +69,8 @@ class RenderedReadout:
     row: FlagRow
 
 
-def render_readout(lake: str, flag_key: str, experiment: str | None = None) -> RenderedReadout:
+def render_readout(lake: str, flag_key: str, experiment: str | None, trace_url: str | None) -> RenderedReadout:
     """Compute the readout of a flag's current experiment, or of an earlier one. Raises what `observe` raises."""
     result = readout(observe(lake, flag_key, datetime.now(UTC), experiment=experiment))
     row = summarize(result, count_dead_letters(lake, flag_key))
-    return RenderedReadout(page(result, home="./"), msgspec.json.encode(result), row)
+    return RenderedReadout(page(result, home="./", trace_url=trace_url), msgspec.json.encode(result), row)

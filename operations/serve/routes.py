@@ -39,10 +39,9 @@ _SIGNAL_ID: Final = re.compile(r"[0-9a-f]{8,16}")
 class Routes:
     """The handlers of all paths below a prefix, which is empty or begins with a slash."""
 
-    def __init__(self, site: Site, prefix: str, trace_url: str | None) -> None:
+    def __init__(self, site: Site, prefix: str) -> None:
         self._site = site
         self._prefix = prefix
-        self._trace_url = trace_url
 
     def add_to(self, app: web.Application) -> None:
         """Add all paths to the application, and answer errors with a page or with JSON."""
@@ -67,7 +66,7 @@ class Routes:
 
     async def _overview(self, request: web.Request) -> web.Response:
         if unit_id := request.query.get("unit", "").strip():
-            return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._trace_url)))
+            return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._site.trace_url)))
         rows = await self._rows()
         page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
         response = _aged(page, self._site.catalog)
@@ -137,7 +136,7 @@ class Routes:
             return response
         except EvidenceError as error:
             return _aged(page(f"There is no chart: {error}."), self._site.catalog)
-        return _aged(page(about, self._trace_url), entry)
+        return _aged(page(about, self._site.trace_url), entry)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
         flag_key = request.match_info.get("flag")

@@ -57,10 +57,10 @@ async def serving(settings: Settings, host: str, port: int, prefix: str = "") ->
     if not _PREFIX.fullmatch(prefix):
         raise SettingsError(f"--prefix {prefix} is not a plain path; write it like /evidence")
 
-    site = Site(settings.lake)
+    site = Site(settings.lake, settings.trace_url)
     app = web.Application(middlewares=[_log_request, _authentication(settings)])
     app.on_response_prepare.append(_add_headers)
-    Routes(site, prefix, settings.trace_url).add_to(app)
+    Routes(site, prefix).add_to(app)
     server = HttpServer(app, most_connections=MOST_CONNECTIONS, seconds=_CLIENT_S)
     try:
         addresses = await server.start(host, port)

@@ -34,8 +34,9 @@ _T = TypeVar("_T")
 class Site:
     """The content of a lake's pages. Each kind of work has its own thread, so that no kind waits for another."""
 
-    def __init__(self, lake: str) -> None:
+    def __init__(self, lake: str, trace_url: str | None = None) -> None:
         self.lake = lake
+        self.trace_url = trace_url
         self.catalog = Cached(CatalogReader(lake).read)
         self._readouts: dict[tuple[str, str | None], Cached[RenderedReadout]] = {}
         self._details: dict[Hashable, Cached[Any]] = {}
@@ -106,7 +107,7 @@ class Site:
             return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
 
     def _entry(self, flag_key: str, experiment: str | None = None) -> Cached[RenderedReadout]:
-        compute = partial(render_readout, self.lake, flag_key, experiment)
+        compute = partial(render_readout, self.lake, flag_key, experiment, self.trace_url)
         return self._readouts.setdefault((flag_key, experiment), Cached(compute))
 
     async def _refresh_catalog(self) -> None:

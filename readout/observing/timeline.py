@@ -1,6 +1,6 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Final
@@ -14,10 +14,10 @@ from contracts.flags import Contract
 from contracts.models import parse_model
 from contracts.times import to_datetime
 from readout.format import listed, moment, rounded, share, to_second
-from readout.observed import ordered
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, ordered
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline
-from sinks.population.cohort import Values
+from sinks.population.cohort import Cohort, Values
 from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import RELEASE, Population
@@ -28,6 +28,9 @@ _STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.u
 
 _FEWEST_UNITS: Final = 10
 """For a value of one day; fewer would only stretch the chart."""
+
+_ByName = dict[str, dict[str, float]]
+"""Values by name and variation."""
 
 
 def read_timeline(population: Population, now: int) -> Timeline:
@@ -85,25 +88,34 @@ def list_experiments(history: History) -> Iterator[ExperimentRow]:
 
 def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
     history, traffic = population.history, population.history.traffic
-    values: list[dict[str, dict[str, float]]] = [{} for _ in spans]
-    units = {metric.unit for metric in history.contract.all_metrics}
+    means: list[_ByName] = [{} for _ in spans]
+    incidents: list[_ByName] = [{} for _ in spans]
+
+    def add(days: list[_ByName], name: str, cohort: Cohort, values: Iterable[Values], quantile: float | None) -> None:
+        arms = cohort.map(partial(_arms_by_day, spans, quantile), cohort.groups, values)
+        for variation, own in zip(cohort.names, arms, strict=True):
+            for arm, of_day in zip(own, days, strict=True):
+                if arm and arm.count >= _FEWEST_UNITS:
+                    of_day.setdefault(name, {})[variation] = rounded(arm.value)
+
+    units = {None, *(metric.unit for metric in history.contract.all_metrics)}
     for candidate in population.candidates:
         cohorts = {unit: population.cohort(candidate, RELEASE, unit) for unit in units}
         for metric in ordered(history.contract):
-            cohort = cohorts[metric.unit]
-            measured = cohort.measure(metric, so_far=population.is_provisional)
-            arms = cohort.map(partial(_arms_by_day, spans, metric.quantile), cohort.groups, measured.values)
-            for name, own in zip(cohort.names, arms, strict=True):
-                for arm, of_day in zip(own, values, strict=True):
-                    if arm and arm.count >= _FEWEST_UNITS:
-                        of_day.setdefault(metric.name, {})[name] = rounded(arm.value)
+            measured = cohorts[metric.unit].measure(metric, so_far=population.is_provisional)
+            add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
+        for name, column in {FALLBACK_RATE: "fallback", FAILURE_RATE: "failed"}.items():
+            marks = [group[column] for group in cohorts[None].groups]
+            if any(own.any() for own in marks):
+                shares = [Values(np.ones(len(own), bool), own, own.astype(float)) for own in marks]
+                add(incidents, name, cohorts[None], shares, None)
 
     is_own = history.span.contains(traffic.first)
     rows = {name: traffic.of(name) & is_own for name in history.contract.variations}
-    for span, of_day in zip(spans, values, strict=True):
+    for span, *values in zip(spans, means, incidents, strict=True):
         is_of_day = span.contains(traffic.first)
         calls = {name: int(traffic.calls[own & is_of_day].sum()) for name, own in rows.items() if own.any()}
-        yield DayRow(to_datetime(span.since), calls, of_day)
+        yield DayRow(to_datetime(span.since), calls, *values)
 
 
 def _arms_by_day(spans: Sequence[Span], quantile: float | None, group: Group, values: Values) -> list[Arm | None]:

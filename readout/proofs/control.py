@@ -9,7 +9,7 @@ from readout.assessment import Assessment
 from readout.comparison import values_needed
 from readout.format import amount
 from readout.objections import Objection
-from readout.observed import Sample, SignalSeen
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, Sample, SignalSeen
 from readout.proofs.hidden_harm import find_hidden_harm
 from readout.proofs.proof import Proof, share_metric
 from readout.statistics import mean_reaches, quantile_reach
@@ -100,10 +100,10 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
     rates, fewest = assessment.trial.calls.rates, values_needed(share_metric(""))
     match rule:
         case FallbackRule():
-            return _Threshold("the fallback rate", "proportion", rates.get("fallback"), fewest, rule.above)
+            return _Threshold(FALLBACK_RATE, "proportion", rates.get("fallback"), fewest, rule.above)
         case FailureRule():
             sample = rates.get("unanswered" if rule.cancelled else "failure")
-            return _Threshold("the failure rate", "proportion", sample, fewest, rule.above)
+            return _Threshold(FAILURE_RATE, "proportion", sample, fewest, rule.above)
         case MetricRule():
             metric = assessment.contract.metric(rule.metric)
             if metric.per_call:  # rules judge each unit's mean, which the readout does not compute

@@ -1,6 +1,7 @@
 """The readout as a page: one HTML file that needs no network and no script."""
 
 from collections.abc import Iterator
+from functools import partial
 from importlib.resources import files
 from itertools import groupby
 from typing import Final
@@ -14,16 +15,21 @@ from readout import words
 from readout.observed import INCIDENTS
 from readout.result import FullReadout, MetricRow, Readout
 from readout.web.charts import MarginScale
+from readout.web.links import with_links
 from readout.web.plots import Plot, ReleasePlots
 
 _TITLES: Final = dict(zip(DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
 
-def page(readout: Readout, home: str | None = None) -> str:
-    """Return the page of a readout; `home` is the address of the list of all flags."""
+def page(readout: Readout, home: str | None = None, trace_url: str | None = None) -> str:
+    """Return the page of a readout.
+
+    `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
+    """
     why, advice = words.advice(readout)
     plots = ReleasePlots(readout) if readout.timeline.days else None
-    known = {"readout": readout, "home": home, "words": words, "why": why, "advice": advice, "plots": plots}
+    known = {"readout": readout, "root": home, "words": words, "why": why, "advice": advice, "plots": plots}
+    known |= {"trace_url": trace_url, "linked": partial(with_links, flag_key=readout.flag_key, home=home)}
     if not isinstance(readout, FullReadout):
         return from_template("page.html", **known)
     return from_template(

@@ -4,14 +4,18 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
-from readout.format import amount, label, moment, share
+from readout.format import label, measured, moment, share, with_unit
 from readout.result import FullReadout, MetricRow, Readout, Trend
+from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
 
 _COLORS: Final = 6  # in page.css
 _TIME_TICKS: Final = 5
+_LAST_TICK: Final = 84  # percent; a label that begins later does not fit on a phone
+_LEAST_REACH: Final = 0.1  # of a value axis to each side, as a share of its middle
 _STATE_NAMES: Final = {"ab": "A/B test"}
 
 
@@ -127,7 +131,8 @@ class ReleasePlots:
         if len(midnights) > 1:
             times = midnights
         times = times[:: math.ceil(len(times) / _TIME_TICKS)]
-        return [Tick(self._x(time), f"{time:%H:%M}" if time.hour else f"{time.day} {time:%b}") for time in times]
+        ticks = [Tick(self._x(time), f"{time:%H:%M}" if time.hour else f"{time.day} {time:%b}") for time in times]
+        return [tick for tick in ticks if tick.place <= _LAST_TICK]
 
     def states(self) -> Iterator[Stretch]:
         ladder = self._readout.ladder
@@ -142,7 +147,7 @@ class ReleasePlots:
         events += [(each.time, "alarm", f"Signal: {each.summary}") for each in self._readout.signals[:10]]
         return [Marker(time, kind, text, self._x(time)) for time, kind, text in sorted(events)]
 
-    def traffic(self) -> Plot:
+    def _traffic(self) -> Plot:
         boxes = []
         width = 100 / len(self._days)
         for day in self._days:
@@ -155,15 +160,27 @@ class ReleasePlots:
                     boxes.append(Box(color, self._x(day.at), width, bottom, height, title))
         return Plot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
 
-    def daily(self) -> Iterator[Plot]:
-        """Yield each metric's own value of each day, the primary metric first."""
+    def in_order(self) -> list[Plot]:
+        """Return all charts of single days: the one that explains the next step, the traffic, and then the others."""
+        plots = {TRAFFIC: self._traffic(), **dict(self._metrics()), **dict(self._incidents())}
+        first = next((subject for subject in causes(self._readout) if subject in plots), TRAFFIC)
+        return [plots.pop(first), *plots.values()]
+
+    def _metrics(self) -> Iterator[tuple[str, Plot]]:
         rows = {row.name: row for row in self._readout.metrics} if isinstance(self._readout, FullReadout) else {}
         for row in rows.values():
-            values = [value for day in self._days for value in day.means.get(row.name, {}).values()]
-            if values:
-                axis = ValueAxis(min(values), max(values))
-                lines = [line for name in self.colors for line in self._lines(row, name, axis)]
-                yield Plot(label(row.name, row.quantile), axis.ticks(_writer(row)), lines)
+            days = [day.means.get(row.name, {}) for day in self._days]
+            if values := [value for day in days for value in day.values()]:
+                axis = ValueAxis(*_widened(values, row))
+                lines = self._lines(days, axis, partial(measured, row=row))
+                yield row.name, Plot(label(row.name, row.quantile), axis.ticks(_writer(row)), [*lines])
+
+    def _incidents(self) -> Iterator[tuple[str, Plot]]:
+        for name, title in INCIDENT_TITLES.items():
+            days = [day.incidents.get(name, {}) for day in self._days]
+            if values := [value for day in days for value in day.values()]:
+                axis = ValueAxis(0, max(values))
+                yield name, Plot(title, axis.ticks(_percent), [*self._lines(days, axis, share)])
 
     def effect(self, trend: Trend, row: MetricRow) -> Plot | None:
         """Return the effect on all units up to each time, with its interval; None without two points."""
@@ -179,6 +196,7 @@ class ReleasePlots:
         )
         color = self.colors[row.variation]
         scale, unit = (100, " in points") if row.kind == "proportion" else (1, "")
+        unit = unit or (f" in {row.measured_in}" if row.measured_in else "")
         return Plot(
             title=f"{label(row.name, row.quantile)}: change with {row.variation}{unit}",
             ticks=axis.ticks(lambda value: _number(value * scale, "+")),
@@ -187,26 +205,40 @@ class ReleasePlots:
             zero=axis.place(0),
         )
 
-    def _lines(self, row: MetricRow, variation: str, axis: ValueAxis) -> Iterator[Line]:
-        """Yield a line for each run of days with a value."""
-        values = [(day.at, day.means.get(row.name, {}).get(variation)) for day in self._days]
-        for _, run in groupby(values, key=lambda pair: pair[1] is None):
-            dots = [
-                Dot(self._x(time + self._step / 2), axis.place(value), f"{moment(time)}: {amount(value, row.kind)}")
-                for time, value in run
-                if value is not None
-            ]
-            if dots:
-                yield Line(self.colors[variation], dots)
+    def _lines(
+        self, days: Sequence[Mapping[str, float]], axis: ValueAxis, write: Callable[[float], str]
+    ) -> Iterator[Line]:
+        """Yield a line for each variation and run of days with a value."""
+        for variation, color in self.colors.items():
+            values = [(day.at, own.get(variation)) for day, own in zip(self._days, days, strict=True)]
+            for _, run in groupby(values, key=lambda pair: pair[1] is None):
+                dots = [
+                    Dot(self._x(time + self._step / 2), axis.place(value), f"{moment(time)}: {write(value)}")
+                    for time, value in run
+                    if value is not None
+                ]
+                if dots:
+                    yield Line(color, dots)
 
     def _x(self, time: datetime) -> float:
         return min(max((time - self._since) / self._length, 0), 1) * 100
 
 
+def _widened(values: Sequence[float], row: MetricRow) -> tuple[float, float]:
+    """Return the ends of an axis on which a difference looks small if it is within the noise, or small in itself."""
+    low, high = min(values), max(values)
+    noise = row.high - row.low if row.low is not None and row.high is not None else 0
+    middle, reach = (low + high) / 2, max(noise, abs(low + high) / 2 * _LEAST_REACH)
+    bottom, top = min(low, middle - reach), max(high, middle + reach)
+    return max(bottom, 0) if low >= 0 else bottom, min(top, 1) if row.kind == "proportion" else top
+
+
 def _writer(row: MetricRow) -> Callable[[float], str]:
-    if row.kind == "proportion":
-        return lambda value: f"{_number(value * 100)}%"
-    return _number
+    return _percent if row.kind == "proportion" else lambda value: with_unit(_number(value), row)
+
+
+def _percent(value: float) -> str:
+    return f"{_number(value * 100)}%"
 
 
 def _number(value: float, sign: str = "-") -> str:

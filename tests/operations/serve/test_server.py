@@ -35,7 +35,7 @@ class Readouts:
         self.may_finish = Event()
         self.may_finish.set()
 
-    def __call__(self, _lake: str, flag_key: str, experiment: str | None) -> RenderedReadout:
+    def __call__(self, _lake: str, flag_key: str, experiment: str | None, _trace_url) -> RenderedReadout:
         self.calls.append(flag_key)
         self.may_finish.wait(60)
         if self.error:

@@ -1,0 +1,33 @@
+"""Chooses what the first chart of a readout shows: the cause of its next step."""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from readout.observed import FAILURE_RATE, FALLBACK_RATE
+from readout.result import FullReadout, Readout, Rule
+
+TRAFFIC: Final = "the traffic"
+"""The subject of the chart of each variation's share. Other subjects are metrics, and the keys of `INCIDENT_TITLES`."""
+
+INCIDENT_TITLES: Final = {FALLBACK_RATE: "Used a fallback", FAILURE_RATE: "Had a call that failed"}
+
+_SUBJECTS: Final[Mapping[Rule, str]] = {
+    "split": TRAFFIC,
+    "interrupted": TRAFFIC,
+    "still_runs": TRAFFIC,
+    "route": FALLBACK_RATE,
+    "dilution": FALLBACK_RATE,
+    "failures": FAILURE_RATE,
+}
+
+
+def causes(readout: Readout) -> Iterator[str]:
+    """Yield the subjects of charts that explain the next step, the most telling first."""
+    yield from (signal.subject for signal in readout.signals if signal.recent and signal.subject)
+    if not isinstance(readout, FullReadout):
+        return
+    for reason in readout.reasons:
+        subject = _SUBJECTS.get(reason.rule, reason.metric)
+        if subject and readout.next_steps[reason.variation] == readout.next_step:
+            yield subject
+    yield from (row.name for row in readout.metrics)

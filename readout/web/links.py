@@ -1,0 +1,27 @@
+"""Turns the commands that a readout's sentences name into links, where the pages of `evidence serve` have the same."""
+
+import re
+from typing import Final
+
+from markupsafe import Markup
+
+from readout.web.site import path_segment
+
+_COMMAND: Final = re.compile(r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status))\b")
+
+
+def with_links(text: str, flag_key: str, home: str | None) -> Markup:
+    """Return a sentence as HTML. Without `home`, the address of the list of all flags, commands stay commands."""
+    pages = {
+        "evidence dlq ls": (f"dead-letters/{path_segment(flag_key)}", "the dead letters"),
+        "evidence signals": ("signals/", "the signals"),
+    }
+
+    def marked(command: str) -> Markup:
+        if home and command in pages:
+            path, name = pages[command]
+            return Markup('<a href="{}">{}</a>').format(home + path, name)
+        return Markup("<code>{}</code>").format(command)
+
+    parts = _COMMAND.split(text)  # text and commands in turn
+    return Markup().join(marked(part) if number % 2 else part for number, part in enumerate(parts))

@@ -1,0 +1,141 @@
+"""The page of a readout: its first screen, its first chart, units of measurement, and traces."""
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from readout.format import measured
+from readout.lake import observe
+from readout.observed import SignalSeen
+from readout.readout import readout
+from readout.saved import read_saved, text_to_save
+from readout.web.links import with_links
+from readout.web.page import page
+from readout.web.plots import ReleasePlots
+from tests.readout.releases import MINUTE, SOLVED, Play, at, metric, row
+
+LATENCY = metric("latencyMs", "quantile", "each", "decrease", quantile=0.95)
+ACTIONS = {"immediate": "serve <control>", "scoped": "exclude it"}
+
+
+@pytest.fixture(scope="module")
+def slow(tmp_path_factory):
+    """A candidate that falls back for every fifth user, and whose second call is slow."""
+    play = Play(
+        tmp_path_factory.mktemp("lake"),
+        metrics={"solved": SOLVED, "latency": LATENCY},
+        guardrailMetrics=["latency"],
+        rollbackWhen={"fallbacks": {"above": 0.05, "window": "15m", "minimumUnits": 200}},
+        rollbackAction=ACTIONS,
+    )
+    for number, (day, unit, variation) in enumerate(play.units(0, 6, 1500)):
+        is_candidate = variation == "candidate"
+        for call, latency in enumerate([500, 900 + number + 3000 * is_candidate, 500]):
+            ran = {"traceId": f"{number:030}{call:02}", "fallbackUsed": is_candidate and number % 5 == 0}
+            play.call(day + 5 * call * MINUTE, unit, variation, ran=ran, latencyMs=latency)
+    play.expose(7, "later", "control")
+    play.work()
+    return observe(play.root, "route", at(7))
+
+
+@pytest.mark.parametrize("width", [390, 1280])
+def test_the_first_screen_has_the_action_and_the_metrics_and_no_label_is_cut_off(browser, slow, width):
+    shown = browser.new_page(viewport={"width": width, "height": 800})
+    shown.set_content(page(readout(slow), home="./"))
+    assert "serve <control>" in shown.inner_text("header")
+    first_row = shown.locator("#metrics tbody tr").first.bounding_box()
+    assert first_row["y"] + first_row["height"] < 800
+
+    labels = [each.bounding_box() for each in shown.locator(".frame").first.locator(".x").all()]
+    edges = [edge for box in labels for edge in (box["x"], box["x"] + box["width"])]
+    assert len(labels) > 1
+    assert edges == sorted(edges)
+    assert edges[-1] <= width
+    shown.close()
+
+
+def test_the_first_chart_shows_the_cause(slow):
+    def titles(observed):
+        return [plot.title for plot in ReleasePlots(readout(observed)).in_order()][:2]
+
+    assert titles(slow) == ["Latency, p95", "Share of calls"]
+    signal = SignalSeen("a" * 32, at(6), "candidate", "severe", "23% got a fallback", holds=True)
+    fired = replace(slow, signals=[replace(signal, rule="fallbacks", subject="the fallback rate")])
+    assert titles(fired) == ["Used a fallback", "Share of calls"]
+
+    first_screen = page(readout(fired), home="./").partition('<section id="metrics">')[0]
+    assert f'href="./signals/{signal.id}"' in first_screen
+    assert "the fallback rate is" in first_screen
+    assert signal.summary not in first_screen, "a second rate would only confuse"
+
+
+def test_an_axis_does_not_turn_a_tie_into_a_gap(slow):
+    result = readout(slow)
+    days = [
+        type(day)(day.at, day.calls, {"solved": {"control": 0.6, "candidate": 0.601}}) for day in result.timeline.days
+    ]
+    tied = readout(replace(slow, timeline=type(result.timeline)(days=days)))
+    [chart] = (plot for plot in ReleasePlots(tied).in_order() if plot.title == "Solved")
+    control, candidate = (line.dots[0].y for line in chart.lines)
+    assert 0 < control - candidate < 1
+
+
+def test_a_worse_metric_has_the_traces_of_the_worst_calls(slow, tmp_path):
+    result = readout(slow)
+    assert [(each.metric, each.variation) for each in result.traces] == [
+        *[("latency", "control")] * 3,
+        *[("latency", "candidate")] * 3,
+    ]
+    numbers = [int(each.trace_id[:30]) for each in result.traces]
+    assert min(numbers) > 1480
+    assert numbers[:3] == sorted(numbers[:3], reverse=True)
+    assert {each.trace_id[30:] for each in result.traces} == {"01"}
+
+    text = page(result, trace_url="https://traces.example.com/{traceId}")
+    assert len(re.findall('href="https://traces.example.com/', text)) == 6
+    assert "with the highest values; not a random sample" in text
+
+    (tmp_path / "saved.json").write_text(text_to_save(slow))
+    assert readout(read_saved(tmp_path / "saved.json", "route")).traces == result.traces
+
+
+def test_scores_lead_to_the_call_that_was_scored(tmp_path):
+    helpful = {"table": "scores.csv", "columns": {"trace": "trace", "value": "value"}}
+    helpful |= {"kind": "mean", "aggregate": "mean", "window": "1h", "goal": "increase"}
+    play = Play(tmp_path, metrics={"helpful": helpful}, primaryMetric="helpful", guardrailMetrics=[])
+    lines = ["trace,value"]
+    for number, (day, unit, variation) in enumerate(play.units(0, 2, 600)):
+        for call in range(3):
+            play.expose(day + call * MINUTE, unit, variation, traceId=f"{number:030}{call:02}")
+        lines.append(f"{number:030}02,{(0.9 if variation == 'control' else 0.4) + number / 10_000}")
+    (tmp_path / "scores.csv").write_text("\n".join(lines))
+
+    traces = play.read().traces
+    assert len(traces) == 6
+    assert all(int(each.trace_id[:30]) < 20 and each.trace_id.endswith("02") for each in traces)
+
+
+@pytest.mark.parametrize(
+    ("definition", "written"),
+    [
+        (metric("latencyMs", "mean", "max", "decrease"), "2 ms"),
+        (metric("wait_seconds", "mean", "max", "decrease"), "2 s"),
+        (metric("estimatedCost", "mean", "sum", "decrease"), "$2"),
+        (metric("estimatedCost", "mean", "sum", "decrease", measuredIn="CHF"), "2 CHF"),
+        (metric("cost_eur", "mean", "sum", "decrease"), "€2"),
+        (metric("items", "mean", "sum", "increase"), "2"),
+        (metric("latencyMs", "mean", "count", "decrease"), "2"),
+    ],
+)
+def test_values_have_the_unit_that_the_flag_file_or_the_field_names(tmp_path, slow, definition, written):
+    contract = Play(tmp_path).contract(metrics={"solved": SOLVED, "latency": definition}, guardrailMetrics=["latency"])
+    assert measured(2, row(readout(replace(slow, contract=contract.text)), "latency")) == written
+
+
+def test_commands_become_links_where_pages_are_served():
+    text = "<b>Refused: see evidence dlq ls, or evidence signals ack 5dd5 --why TEXT."
+    ack = "<code>evidence signals ack 5dd5 --why TEXT</code>."
+    link = '<a href="./dead-letters/a%2Fb">the dead letters</a>'
+    assert with_links(text, "a/b", "./") == f"&lt;b&gt;Refused: see {link}, or {ack}"
+    assert with_links(text, "a/b", None) == f"&lt;b&gt;Refused: see <code>evidence dlq ls</code>, or {ack}"
