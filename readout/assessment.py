@@ -4,8 +4,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import cached_property
+from typing import Final
 
 from contracts.comparison import tuned_to
+from contracts.errors import EvidenceError
 from contracts.flag_files import State
 from contracts.flags import Contract, Metric, Ratio
 from contracts.times import to_microseconds
@@ -21,6 +23,8 @@ from readout.statistics import Budget, Level
 from readout.thresholds import DAY_TOLERANCE, SOURCE_DELAY
 from readout.verdicts import Circumstances, Judgement, judge
 from sinks.population.cohort import Both
+
+_LARGEST: Final = 1e60
 
 
 @dataclass(frozen=True)
@@ -230,3 +234,21 @@ def state_of(contract: Contract, observed: Observed) -> State | None:
     if observed.is_superseded:
         return "decision"
     return contract.state_at(to_microseconds(observed.as_of)) if contract.states else "ab"
+
+
+def assess(contract: Contract, observed: Observed, control: str) -> list[Assessment]:
+    """Return the assessment of each candidate."""
+    _check_sizes(observed)
+    return [Assessment(contract, observed, Both(control, name)) for name in observed.trials]
+
+
+def _check_sizes(observed: Observed) -> None:
+    """Raise EvidenceError for values whose squares would overflow."""
+    for trial in observed.trials.values():
+        for name, seen in trial.metrics.items():
+            arms = [sample.arm for sample in seen.overall if sample.arm]
+            if any(max(abs(arm.value), arm.variance**0.5) > _LARGEST for arm in arms):
+                raise EvidenceError(
+                    f"the values of {name} are too large to compare; find the service that publishes them, and take "
+                    "the metric out of the flag file until then"
+                )

@@ -12,7 +12,7 @@ import numpy as np
 from contracts.flag_files import FailureRule, FallbackRule, RollbackRule
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
-from readout.assessment import Assessment
+from readout.assessment import assess
 from readout.format import listed, rounded, to_second
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, INCIDENTS, Losses, Observed, SignalSeen, ordered
 from readout.observing import records, timeline
@@ -27,7 +27,6 @@ from signals.signal import Signal
 from signals.store import Review, SignalStore
 from sinks.committing.contract_store import Release, releases_of
 from sinks.imports import ImportFindings, import_findings
-from sinks.population.cohort import Both
 from sinks.population.entries import Group
 from sinks.population.entry_query import Progress, no_progress
 from sinks.population.history import History
@@ -176,8 +175,7 @@ def _observe(
 def _traces(population: Population, observed: Observed) -> Iterator[TraceRow]:
     """Yield traces for the metrics that are worse. Others get none, since each takes another pass over the lake."""
     contract = population.history.contract
-    assessments = [Assessment(contract, observed, Both(population.control, name)) for name in observed.trials]
-    for metric, assessment in product(ordered(contract), assessments):
+    for metric, assessment in product(ordered(contract), assess(contract, observed, population.control)):
         if assessment.verdict(metric) == "worse":
             for trace in worst_traces(population, assessment.names.candidate, metric):
                 value = rounded(trace.value) if isinstance(metric, Metric) else None

@@ -6,16 +6,14 @@ question of the current state.
 
 from collections.abc import Sequence
 from dataclasses import asdict, replace
-from typing import Final
 
 import msgspec
 
 from contracts.comparison import tuned_to
-from contracts.errors import EvidenceError
 from contracts.flag_files import State
 from contracts.flags import DIMENSIONS, Contract, load_contract
 from contracts.times import to_datetime, to_microseconds
-from readout.assessment import Assessment, state_of
+from readout.assessment import Assessment, assess, state_of
 from readout.checks import check_rows, graded
 from readout.decision import PROPOSALS, advise, most_urgent, prove
 from readout.format import to_second
@@ -25,9 +23,6 @@ from readout.proofs.hidden_harm import harm_row
 from readout.result import Decision, FullReadout, ProofRow, Readout, Routes, SignalRow, Step
 from readout.states import STAGES
 from readout.winners import choose_winner
-from sinks.population.cohort import Both
-
-_LARGEST: Final = 1e60
 
 
 def readout(observed: Observed) -> Readout:
@@ -38,9 +33,7 @@ def readout(observed: Observed) -> Readout:
     if outline.missing or contract.control is None:
         return outline
 
-    _check_sizes(observed)
-    assessments = [Assessment(contract, observed, Both(contract.control, name)) for name in observed.trials]
-    return _with_comparisons(outline, assessments)
+    return _with_comparisons(outline, assess(contract, observed, contract.control))
 
 
 def _outline(contract: Contract, observed: Observed) -> Readout:
@@ -170,15 +163,3 @@ def _routes(contract: Contract, names: Sequence[str]) -> Routes:
     routes = {name: contract.variations[name] for name in names}
     differing = [field for field in DIMENSIONS if len({getattr(route, field) for route in routes.values()}) > 1]
     return Routes("model" if differing == ["model_route"] else "route", differing, routes)
-
-
-def _check_sizes(observed: Observed) -> None:
-    """Raise EvidenceError for values whose squares would overflow."""
-    for trial in observed.trials.values():
-        for name, seen in trial.metrics.items():
-            arms = [sample.arm for sample in seen.overall if sample.arm]
-            if any(max(abs(arm.value), arm.variance**0.5) > _LARGEST for arm in arms):
-                raise EvidenceError(
-                    f"the values of {name} are too large to compare; find the service that publishes them, and take "
-                    "the metric out of the flag file until then"
-                )

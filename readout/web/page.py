@@ -28,8 +28,16 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
     """
     why, advice = words.advice(readout)
     plots = ReleasePlots(readout) if readout.timeline.days else None
-    known = {"readout": readout, "root": home, "words": words, "why": why, "advice": advice, "plots": plots}
-    known |= {"trace_url": trace_url, "linked": partial(with_links, flag_key=readout.flag_key, home=home)}
+    known = {
+        "readout": readout,
+        "root": home,
+        "trace_url": trace_url,
+        "words": words,
+        "linked": partial(with_links, flag_key=readout.flag_key, home=home),
+        "why": why,
+        "advice": advice,
+        "plots": plots,
+    }
     if not isinstance(readout, FullReadout):
         return from_template("page.html", **known)
     return from_template(

@@ -30,7 +30,7 @@ def _main() -> None:
                 color_scheme=scheme, viewport={"width": _WIDTH, "height": 0}, device_scale_factor=1.5
             )
             shown.set_content(text)
-            below = shown.evaluate("document.querySelector('#proofs').getBoundingClientRect().bottom")
+            below = shown.evaluate("document.querySelector('.milestones').getBoundingClientRect().bottom")
             shown.set_viewport_size({"width": _WIDTH, "height": round(below) + 24})
             picture = (
                 Image.open(BytesIO(shown.screenshot())).convert("RGB").quantize(_COLORS, Image.Quantize.MAXCOVERAGE)

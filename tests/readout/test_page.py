@@ -21,7 +21,7 @@ ACTIONS = {"immediate": "serve <control>", "scoped": "exclude it"}
 
 @pytest.fixture(scope="module")
 def slow(tmp_path_factory):
-    """A candidate that falls back for every fifth user, and whose second call is slow."""
+    """Observe a candidate that falls back for every fifth user, and whose second call is slow."""
     play = Play(
         tmp_path_factory.mktemp("lake"),
         metrics={"solved": SOLVED, "latency": LATENCY},
