@@ -91,8 +91,7 @@ class VariationRoute(_Block):
     retrieval_profile: Name | None = Field(None, description="Retrieval settings. Without it, any are accepted.")
     models: tuple[Name, ...] = Field(
         (),
-        description="Models that `modelRoute` stands for, such as `[gpt-4.1]`. An answer from any other counts as a "
-        "fallback.",
+        description="Models that `modelRoute` stands for, such as `[gpt-4.1]`. Their answers are as planned.",
     )
 
 
