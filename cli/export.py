@@ -1,21 +1,108 @@
-"""`evidence export`: publishes the lake's tables to engines that do not read plain Parquet files."""
+"""`evidence export`: publishes results and tables for other tools."""
 
 import json
+import signal
+import threading
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Annotated
 
+import msgspec
 import typer
 
-from cli.console import JsonOption, say
-from contracts.errors import SettingsError
+from cli.console import Exit, JsonOption, say
+from contracts.durations import parse_duration
+from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
+from contracts.text import safe
 from pipeline.clock import Clock
 from pipeline.settings import load
+from sinks.exports import note_export
 from sinks.extras import remedy
+from sinks.storage import open_storage
 
-export = typer.Typer(help="Export a Delta log for warehouses.", no_args_is_help=True, add_completion=False)
+if TYPE_CHECKING:
+    from operations.results.export import Destination
+
+export = typer.Typer(help="Export results as Parquet, or a Delta log.", no_args_is_help=True, add_completion=False)
 
 
-@export.callback()
-def _group() -> None:
-    """Make `delta` a command of its own: typer runs the only command of a group without its name."""
+@export.command("results")
+def results(
+    to: Annotated[str, typer.Option(metavar="DIR_OR_BUCKET", help="Where to write, such as s3://evidence/results.")],
+    flags: Annotated[
+        list[str] | None, typer.Option("--flag", metavar="KEY", help="Export only this flag; can be repeated.")
+    ] = None,
+    every: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Repeat after this pause, such as 15m, until stopped.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Write the units, metrics and calls of each flag as Parquet files, with the figures of its readout."""
+    from operations.results.export import Destination  # noqa: PLC0415 - loads DuckDB
+
+    pause_s = None if every is None else _seconds(every)
+    lake = load().lake
+    destination = Destination(to, lake)
+    if pause_s is None:
+        is_complete = _export_flags(lake, flags or (), destination, as_json=as_json)
+        raise typer.Exit(Exit.FINE if is_complete else Exit.PARTLY)
+
+    stopped = threading.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stopped.set())
+    _export_flags(lake, flags or (), destination, as_json=as_json)  # a wrong option or place ends the command
+    while not stopped.wait(pause_s):
+        try:
+            _export_flags(lake, flags or (), destination, as_json=as_json)
+        except EvidenceError as error:
+            _warn(f"{error}; the next export is in {every}")
+
+
+def _export_flags(lake: str, chosen: Sequence[str], destination: "Destination", *, as_json: bool) -> bool:
+    """Export flags, and print a line for each. Return whether all were exported: one that fails stops no other."""
+    from operations.results.export import export_flag  # noqa: PLC0415
+    from operations.results.tables import flag_keys  # noqa: PLC0415
+
+    storage = open_storage(lake)
+    known = flag_keys(storage)
+    if unknown := [key for key in chosen if key not in known]:
+        raise UnknownFlag(f"the lake has no flag {unknown[0]}; it has: {', '.join(known) or 'none'}")
+    if not known:
+        _warn("the lake has no flags yet; see: evidence status")
+        return True
+    try:
+        note_export(storage, destination.place)
+    except StorageUnavailable as error:
+        _warn(f"`evidence forget` will not list this export: {error}")
+
+    is_complete = True
+    for key in dict.fromkeys(chosen or known):
+        try:
+            exported = export_flag(lake, key, destination, datetime.now(UTC))
+        except StorageUnavailable:
+            raise
+        except EvidenceError as error:
+            _warn(f"{key} is not exported, and keeps any earlier files: {error}")
+            is_complete = False
+            continue
+        rows = ", ".join(f"{table}: {count:,}" for table, count in exported.rows.items())
+        line = json.dumps(msgspec.to_builtins(exported)) if as_json else f"{safe(exported.directory)}  {rows}"
+        typer.echo(line)
+    return is_complete
+
+
+def _seconds(duration: str) -> float:
+    try:
+        microseconds = parse_duration(duration)
+    except ValueError as error:
+        raise SettingsError(f"--every: {error}") from None
+    if not microseconds:
+        raise SettingsError("--every must be longer than 0s")
+    return microseconds / 1_000_000
+
+
+def _warn(text: str) -> None:
+    typer.echo(f"evidence: {safe(text)}", err=True)
 
 
 @export.command("delta")

@@ -1,5 +1,6 @@
 """What `evidence forget` needs of Kafka: waiting for workers, and naming the copies outside of the lake."""
 
+import shlex
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
@@ -17,6 +18,7 @@ from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.exports import exported_to
 from sinks.storage import is_bucket, open_storage
 
 _PATIENCE_S: Final = 60.0  # without a new checkpoint; partitions may just go to another worker
@@ -82,7 +84,10 @@ def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mappin
         else:
             remedy = f"they expire after {elapsed(1_000 * max(filter(None, kept), default=0))}"
         yield Copies(f"{what} in {', '.join(names)}", f"{remedy}; {until_then}")
-    if any("/_delta_log/" in name for name in open_storage(settings.lake).list("tables")):
+    storage = open_storage(settings.lake)
+    for place in exported_to(storage):
+        yield Copies(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
+    if any("/_delta_log/" in name for name in storage.list("tables")):
         yield Copies("the Delta log", "run: evidence export delta; delete the units where its tables were copied to")
     if is_bucket(settings.lake):
         yield Copies("old versions of objects", "if the bucket keeps them, let a lifecycle rule delete them")

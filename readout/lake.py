@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 from itertools import product
 from pathlib import Path
 
@@ -64,19 +65,32 @@ def observe(  # noqa: PLR0913 - options
 
     `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and what `connect` raises.
     """
-
-    def read(connection: duckdb.DuckDBPyConnection) -> Observed:
-        configure_for_entries(connection)
-        if newer:
-            tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
-            add_tables(connection, location_of(lake), tables)
-        progress("Reading traffic", None)
-        history = History.read(connection, flag_key, experiment, newer)
-        return _observe(connection, history, _read_context(lake, flag_key), now, progress)
-
+    read = partial(
+        observe_on, lake=lake, flag_key=flag_key, now=now, experiment=experiment, newer=newer, progress=progress
+    )
     window = longest_window_of(newer) if newer else 0
     with reading(lake, read, flag=flag_key, flag_views=False, longest_window=window) as observed:
         return observed
+
+
+def observe_on(  # noqa: PLR0913 - those of `observe`
+    connection: duckdb.DuckDBPyConnection,
+    lake: str | Path,
+    flag_key: str,
+    now: datetime,
+    *,
+    experiment: str | None = None,
+    newer: Contract | None = None,
+    progress: Progress = no_progress,
+) -> Observed:
+    """Like `observe`, on a connection to the lake that the caller also uses, so that both see the same snapshot."""
+    configure_for_entries(connection)
+    if newer:
+        tables = [metric for metric in newer.all_metrics if isinstance(metric, Metric) and metric.table]
+        add_tables(connection, location_of(lake), tables)
+    progress("Reading traffic", None)
+    history = History.read(connection, flag_key, experiment, newer)
+    return _observe(connection, history, _read_context(lake, flag_key), now, progress)
 
 
 def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:

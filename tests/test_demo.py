@@ -21,6 +21,7 @@ from readout.result import FullReadout
 from sinks.views import connect
 from tests.installed import installed
 from tests.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
+from tests.readout.lakes import FLAG, Unit, written
 
 
 @pytest.fixture(scope="module")
@@ -65,6 +66,33 @@ def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[
     for script in blocks(chapter, "python", page):
         (terminal.directory / "analyse.py").write_text(script.text)
         assert rows(terminal.type("python analyse.py")) == rows(shown.text)
+
+
+def test_the_scripts_for_facts_find_the_units_of_a_flag_without_states(tmp_path: Path) -> None:
+    flag = re.sub(r"  states:\n(    - .*\n)+", "", FLAG)
+    units = [Unit(f"u{number}", ("control", "candidate")[number % 2], number, resolved=True) for number in range(60)]
+    written(tmp_path / "lake", units, flag)
+    scripts = "\nprint('====')\n".join(each.text for each in blocks("Reading the files", "python", docs("other-tools")))
+    (tmp_path / "analyse.py").write_text(scripts.replace("support_answer_model_route", "answers"))
+    for printed in Terminal(tmp_path).type("python analyse.py").split("===="):
+        assert rows(printed) == [("candidate", "30", "1.0"), ("control", "30", "1.0")]
+
+
+def test_the_export_and_the_scripts_of_the_page_on_results(demo: tuple[Terminal, str]) -> None:
+    terminal, _ = demo
+    page = docs("results")
+    rehearse(terminal, exchanges("Exporting Parquet files", page))
+    scripts = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    (terminal.directory / "analyse.py").write_text("\nprint('====')\n".join(scripts))
+    metrics, *units, calls, api = terminal.type("python analyse.py").split("====")
+
+    [shown] = re.findall(r"```text\n(.*?)```", page, re.DOTALL)
+    means = r"(candidate|control)\W+([\d.]+)"
+    assert [re.findall(means, printed) for printed in units] == [re.findall(means, shown)] * 3
+    control, candidate = re.findall(r"resolved +([\d.]+) +([\d.]+)", metrics)[0]
+    assert re.findall(means, shown) == [("candidate", f"{float(candidate):.3f}"), ("control", f"{float(control):.3f}")]
+    assert "support_model_b" in calls
+    assert api.strip() == "Pause the rollout of candidate"
 
 
 def rows(table: str) -> list[tuple[str, ...]]:

@@ -87,12 +87,21 @@ def test_wheel_holds_the_packages_and_their_sql(checkout: Path, tmp_path: Path) 
         commands = archive.read(entry_points).decode()
     expected = {
         str(path.relative_to(checkout))
-        for package in ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks")
+        for package in (
+            "cli",
+            "contracts",
+            "evidence_pipeline",
+            "operations",
+            "pipeline",
+            "readout",
+            "signals",
+            "sinks",
+        )
         for path in (checkout / package).rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
     expected |= {f"evidence_pipeline_docs/{path.name}" for path in (checkout / "docs").iterdir()}
-    assert files == expected | {"evidence_pipeline.py"}
+    assert files == expected
     assert "evidence = evidence_pipeline:command" in commands
 
 

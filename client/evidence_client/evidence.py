@@ -137,7 +137,11 @@ class Evidence:
     # called by runs
 
     def _record(self, assignment: Assignment | None, route: Route, call: Call) -> None:
-        """Record the exposure of a run that has ended, and its measurements. Raises Invalid."""
+        """Record the exposure of a run that has ended, and its measurements. Raises Invalid.
+
+        The ID of the measurements names the exposure: times cannot pair them if a unit has concurrent calls.
+        """
+        event_id = self._new_id()
         self.expose(
             assignment,
             route,
@@ -147,9 +151,10 @@ class Evidence:
             cancelled=call.cancelled,
             trace_id=call.trace_id,
             may_repeat=call.is_measured,
+            event_id=event_id,
         )
         if call.is_measured and assignment is not None:
-            self.outcome(assignment, self._call_event, call.measure(self._prices))
+            self.outcome(assignment, self._call_event, call.measure(self._prices), event_id=f"{event_id}.call")
 
     def expose(  # noqa: PLR0913  # the fields of an exposure
         self,
@@ -162,6 +167,7 @@ class Evidence:
         trace_id: str | None = None,
         cancelled: bool = False,
         may_repeat: bool = False,
+        event_id: str | None = None,
     ) -> None:
         """Record the exposure of a run, unless it repeats a recent one. Raises Invalid."""
         if assignment is None:
@@ -172,7 +178,7 @@ class Evidence:
         )
         key = hashlib.blake2b(repr(body).encode(), digest_size=16).digest()
         body |= events.trace(trace_id)
-        message = events.encode("exposure", body, self._new_id(), events.time_of(None, began_at))
+        message = events.encode("exposure", body, event_id or self._new_id(), events.time_of(None, began_at))
         if not may_repeat and not self._exposed.put_new(key, True):  # noqa: FBT003  # of a set
             self.skip("repeated", "")
         elif not self._publisher.publish(message):

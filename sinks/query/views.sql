@@ -143,7 +143,7 @@ every_record AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
-    assignment_unit, trace_id,
+    assignment_unit, trace_id, event_id,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
     window_start, dated_at,
     CASE

@@ -65,7 +65,7 @@ def _compare(thing: str, now: set[str]) -> None:
         return
     gone = {name for name in before if not {name, _optional(name), f"{name}*"} & now}
     demanded = {name for name in now - before if before and name != _optional(name)}
-    if thing.startswith("client "):  # a new method may have required arguments
+    if thing.startswith(("client ", "api ")):  # a new method may have required arguments
         new_methods = now - before
         demanded = {name for name in demanded if name.rpartition(".")[0] not in new_methods}
     assert not gone, f"gone from {thing}: {', '.join(sorted(gone))}. {REMEDY}"

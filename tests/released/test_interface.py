@@ -3,18 +3,23 @@
 import inspect
 from collections.abc import Iterator, Mapping
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, get_args
 
+import msgspec
+import pyarrow.parquet as pq
 import pytest
 
 import evidence_client
+import evidence_pipeline
 from cli import former
 from cli.console import Exit
 from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
 from contracts.schemas import flag_file_schema
 from evidence_client import growthbook, openfeature
+from operations.results.export import Destination, export_flag
 from pipeline.settings import describe
 from pipeline.telemetry.metrics import METRICS
 from signals.backtest import backtest, read_history
@@ -138,6 +143,25 @@ def test_the_client_keeps_its_names() -> None:
         for name in module.__all__
     }
     assert_kept(exported)
+
+
+def test_the_python_api_keeps_its_names_and_columns(lake: Path) -> None:
+    opened = evidence_pipeline.open_lake(lake)
+    things = {"api open_lake": {*signature(evidence_pipeline.open_lake)}, "api EvidenceError": set()}
+    for kind in (evidence_pipeline.Lake, evidence_pipeline.Readout):  # programs get these from `open_lake`
+        public = {name for name in vars(kind) if not name.startswith("_")}
+        things[f"api {kind.__name__}"] = public | {name for name in members(kind) if "." in name}
+    metrics = opened.readout(CONTRACT.flag_key).metrics
+    assert_kept(things | {"api metrics": {f"{column.name} {column.type}" for column in metrics.schema}})
+
+
+def test_exported_results_keep_their_columns(lake: Path, tmp_path: Path) -> None:
+    exported = export_flag(str(lake), CONTRACT.flag_key, Destination(str(tmp_path), str(lake)), datetime.now(UTC))
+    schemas = {table: pq.read_schema(f"{exported.directory}/{table}.parquet") for table in exported.rows}
+    assert_kept(
+        {f"results {name}": [f"{each.name} {each.type}" for each in schema] for name, schema in schemas.items()}
+    )
+    assert_fields_kept("export results", [msgspec.to_builtins(exported)])
 
 
 def members(exported: Any) -> Iterator[str]:

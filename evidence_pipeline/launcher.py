@@ -1,6 +1,6 @@
-"""Starts the command `evidence`; `python -m evidence_pipeline` does the same.
+"""Starts the command `evidence`.
 
-The packages beside this file have common names. A service with a folder `contracts` of its own and `PYTHONPATH=.` would
+The packages beside this one have common names. A service with a folder `contracts` of its own and `PYTHONPATH=.` would
 hide ours, so they are imported from here before anything else. PYTHONPATH and the current folder are searched last.
 """
 
@@ -10,9 +10,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-__all__ = ["command"]
-
-_PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks")
+ROOT: Final = str(Path(__file__).parents[1])
+PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks")
 
 
 def command() -> None:
@@ -24,18 +23,14 @@ def command() -> None:
 
 
 def _import_packages() -> None:
-    """Import the packages beside this file, and move PYTHONPATH and the current folder to the end of `sys.path`.
+    """Import the packages from `ROOT`, and move PYTHONPATH and the current folder to the end of `sys.path`.
 
-    This directory is searched first for these packages alone: what else is installed here must not replace the standard
+    That directory is searched first for these packages alone: what else is installed here must not replace the standard
     library.
     """
     foreign = {os.path.abspath(entry) for entry in ("", *os.environ.get("PYTHONPATH", "").split(os.pathsep))}  # noqa: PTH100 - as `site` does
     path = sorted(sys.path, key=foreign.__contains__)
-    sys.path[:] = [str(Path(__file__).parent), *path]
-    for name in _PACKAGES:
+    sys.path[:] = [ROOT, *path]
+    for name in PACKAGES:
         import_module(name)
     sys.path[:] = path
-
-
-if __name__ == "__main__":
-    command()

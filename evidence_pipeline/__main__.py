@@ -1,0 +1,5 @@
+"""`python -m evidence_pipeline` is the command `evidence`."""
+
+from evidence_pipeline.launcher import command
+
+command()

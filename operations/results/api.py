@@ -1,0 +1,119 @@
+"""The classes of the Python API, which `evidence_pipeline` exports."""
+
+import html
+import os
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+import duckdb
+import msgspec
+import pyarrow as pa
+from rich.console import Console
+
+from contracts.errors import EvidenceError
+from operations.results.tables import flag_keys, metrics_table, units_query
+from readout import result, words
+from readout.lake import observe
+from readout.readout import readout
+from readout.terminal import rendered
+from readout.web.page import page
+from sinks.committing.lineage import read_lake
+from sinks.population.history import History
+from sinks.query.read_only import check_read_only, lock
+from sinks.storage import is_bucket, location_of, open_storage
+from sinks.views import reading
+
+__all__ = ["EvidenceError", "Lake", "Readout", "open_lake"]
+
+_WIDTH: Final = 100  # characters
+
+
+class Readout:
+    """The readout of a flag. It prints as `evidence readout` does, and a notebook shows its page."""
+
+    def __init__(self, figures: result.Readout) -> None:
+        self._figures = figures
+
+    @property
+    def headline(self) -> str:
+        """The recommendation in one sentence."""
+        return words.headline(self._figures)
+
+    @property
+    def next_step(self) -> str | None:
+        """The recommendation for programs, such as `expand`; None if there is none yet."""
+        return self._figures.next_step
+
+    @property
+    def metrics(self) -> pa.Table:
+        """A row for each metric and candidate, with its values, interval and verdict."""
+        return metrics_table(self._figures)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return all of it, as `evidence readout --json` prints it."""
+        return msgspec.json.decode(msgspec.json.encode(self._figures), type=dict[str, Any])
+
+    def __repr__(self) -> str:
+        console = Console(width=_WIDTH, color_system=None, force_jupyter=False, highlight=False)
+        with console.capture() as captured:
+            console.print(rendered(self._figures, _WIDTH))
+        return "\n".join(line.rstrip() for line in captured.get().splitlines())
+
+    def _repr_html_(self) -> str:
+        """Return the page in a frame, so that its styles and the notebook's do not mix."""
+        style = "width: 100%; height: 720px; border: 1px solid #8884; border-radius: 6px; resize: vertical"
+        return f'<iframe title="Readout" sandbox style="{style}" srcdoc="{html.escape(page(self._figures))}"></iframe>'
+
+
+class Lake:
+    """A lake, from `open_lake`. Each call reads its newest data, and none writes to it or keeps anything open.
+
+    All methods raise `EvidenceError`, such as for an unknown flag.
+    """
+
+    def __init__(self, location: str) -> None:
+        self._location = location
+
+    @property
+    def flags(self) -> list[str]:
+        """The keys of its flags, sorted."""
+        return flag_keys(open_storage(self._location))
+
+    def readout(self, flag: str, *, experiment: str | None = None) -> Readout:
+        """Return the readout of a flag's newest experiment, or of the one with this key."""
+        return Readout(readout(observe(self._location, flag, datetime.now(UTC), experiment=experiment)))
+
+    def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
+        """Return the units that this readout compares, with their weights and a column for each metric."""
+
+        def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
+            contract = History.read(connection, flag, experiment).contract
+            return connection.sql(units_query(flag, contract.experiment_key)).to_arrow_table()
+
+        with reading(self._location, read, flag=flag) as units:
+            return units
+
+    def sql(self, query: str, parameters: Sequence[object] | Mapping[str, object] = ()) -> pa.Table:
+        """Run one DuckDB query on the lake's views. `parameters` are the values of its `?` or `$name`."""
+
+        def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
+            lock(connection)
+            check_read_only(connection, query, self._location)
+            rows = connection.sql(query, params=parameters or None)
+            return pa.table({}) if rows is None else rows.to_arrow_table()  # a COPY has no rows
+
+        with reading(self._location, read) as rows:
+            return rows
+
+    def __repr__(self) -> str:
+        return f"Lake({self._location!r})"
+
+
+def open_lake(path: str | os.PathLike[str]) -> Lake:
+    """Open the lake in a directory or a bucket, such as `s3://evidence/lake`. Raises EvidenceError without one."""
+    place = os.fspath(path)
+    location = location_of(place if is_bucket(place) else Path(place).expanduser())
+    read_lake(open_storage(location))
+    return Lake(location)

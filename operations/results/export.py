@@ -1,0 +1,84 @@
+"""Writes the results of flags as Parquet files, to a directory or a bucket."""
+
+import tempfile
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+import duckdb
+import msgspec
+import pyarrow.parquet as pq
+
+from contracts.errors import SettingsError, StorageUnavailable
+from contracts.flags import load_contract
+from operations.results.tables import metrics_table, units_query
+from readout.lake import observe_on
+from readout.readout import readout
+from sinks.query.calls import read_calls
+from sinks.storage import Storage, is_bucket, location_of, open_storage
+from sinks.views import reading
+
+TABLES: Final = ("units", "calls", "metrics")
+"""In the order in which they are replaced: new metrics show that the others are new too."""
+
+
+class Exported(msgspec.Struct, frozen=True):
+    """The files of one flag."""
+
+    flag_key: str
+    directory: str
+    rows: dict[str, int]
+    """By table."""
+
+
+class Destination:
+    """A directory or bucket prefix outside of the lake."""
+
+    def __init__(self, place: str, lake: str) -> None:
+        """Read and write nothing yet. Raises SettingsError if the place cannot be used."""
+        if not place:
+            raise SettingsError("--to is empty; name a directory, or a bucket such as s3://evidence/results")
+        self.as_given = place.rstrip("/")
+        self.place = _resolved(place)
+        if f"{self.place}/".startswith(f"{_resolved(lake)}/"):
+            raise SettingsError(f"--to {place} is inside the lake; name a place beside it")
+        try:
+            self.storage: Storage = open_storage(self.place)
+        except SettingsError as error:
+            raise SettingsError(str(error).replace("EVIDENCE_LAKE=", "--to ")) from None
+
+
+def export_flag(lake: str, flag_key: str, destination: Destination, now: datetime) -> Exported:
+    """Replace a flag's files, each atomically. All are computed first, from one snapshot of the lake."""
+    folder = _folder_of(flag_key)
+    with tempfile.TemporaryDirectory(prefix="evidence-results-") as scratch:
+        files = {table: Path(scratch) / f"{table}.parquet" for table in TABLES}
+
+        def write(connection: duckdb.DuckDBPyConnection) -> None:
+            observed = observe_on(connection, lake, flag_key, now)
+            result = readout(observed)
+            units = connection.sql(units_query(flag_key, result.experiment_key))
+            units.write_parquet(str(files["units"]), compression="zstd")
+            calls = read_calls(connection, load_contract(observed.contract, f"{flag_key}.yaml"))
+            calls.write_parquet(str(files["calls"]), compression="zstd")
+            try:
+                pq.write_table(metrics_table(result), files["metrics"], compression="zstd")
+            except OSError as error:
+                raise StorageUnavailable(f"cannot write in {scratch}: {error}; set TMPDIR to another disk") from None
+
+        with reading(lake, write, flag=flag_key):
+            rows = {table: pq.read_metadata(file).num_rows for table, file in files.items()}
+        for file in files.values():
+            destination.storage.replace(f"{folder}/{file.name}", file.read_bytes())
+    return Exported(flag_key, f"{destination.as_given}/{folder}", rows)
+
+
+def _resolved(place: str) -> str:
+    return location_of(place) if is_bucket(place) else str(Path(place).expanduser().resolve())
+
+
+def _folder_of(flag_key: str) -> str:
+    """Return the key as one visible folder: a flag key may contain `/`, or be `..`."""
+    name = quote(flag_key, safe="")
+    return f"%2E{name[1:]}" if name.startswith(".") else name

@@ -1,0 +1,55 @@
+"""The tables of a readout's units and metrics."""
+
+from typing import Final
+
+import msgspec
+import pyarrow as pa
+
+from contracts.columns import TIMESTAMP
+from readout.result import FullReadout, MetricRow, Readout
+from sinks.committing.contract_store import stored_contracts
+from sinks.committing.lineage import read_lake
+from sinks.query.flag_views import view_name
+from sinks.query.sql_text import literal, quoted
+from sinks.storage import Storage
+
+_TYPES: Final = {
+    msgspec.inspect.BoolType: pa.bool_(),
+    msgspec.inspect.DateTimeType: TIMESTAMP,
+    msgspec.inspect.FloatType: pa.float64(),
+    msgspec.inspect.IntType: pa.int64(),
+    msgspec.inspect.LiteralType: pa.string(),
+    msgspec.inspect.StrType: pa.string(),
+}
+
+
+def flag_keys(storage: Storage) -> list[str]:
+    """Return the keys of a lake's flags, sorted. Raises LakeError if there is no lake."""
+    read_lake(storage)
+    return sorted({contract.flag_key for contract in stored_contracts(storage, ())})
+
+
+def units_query(flag_key: str, experiment_key: str | None) -> str:
+    """Return the query for the units that the readout of an experiment compares."""
+    return f"FROM {quoted(view_name('comparison', flag_key))} WHERE experiment_key = {literal(experiment_key or '')}"
+
+
+def metrics_table(readout: Readout) -> pa.Table:
+    """Return a row for each metric and candidate. The columns are the same if there is nothing to compare yet."""
+    rows = readout.metrics if isinstance(readout, FullReadout) else ()
+    columns = {
+        "flag_key": pa.array([readout.flag_key] * len(rows), pa.string()),
+        "experiment_key": pa.array([readout.experiment_key] * len(rows), pa.string()),
+        "as_of": pa.array([readout.as_of] * len(rows), TIMESTAMP),
+        "next_step": pa.array([readout.next_steps.get(row.variation) for row in rows], pa.string()),
+    }
+    for field in msgspec.structs.fields(MetricRow):
+        columns[field.encode_name] = pa.array([getattr(row, field.name) for row in rows], _arrow_type(field.type))
+    return pa.table(columns)
+
+
+def _arrow_type(annotation: object) -> pa.DataType:
+    info = msgspec.inspect.type_info(annotation)
+    if isinstance(info, msgspec.inspect.UnionType):
+        [info] = (member for member in info.types if not isinstance(member, msgspec.inspect.NoneType))
+    return _TYPES[type(info)]

@@ -1,0 +1,20 @@
+"""The places to which a lake's results were exported, so that `evidence forget` can name them."""
+
+import hashlib
+from typing import Final
+
+from sinks.storage import Storage
+
+_DIRECTORY: Final = "exports"
+
+
+def note_export(storage: Storage, place: str) -> None:
+    """Remember an absolute path or URL. Raises StorageUnavailable, also if the lake is read-only."""
+    text = place.encode(errors="backslashreplace")
+    name = f"{_DIRECTORY}/{hashlib.sha256(text).hexdigest()[:16]}.txt"
+    if not storage.exists(name):
+        storage.create_once(name, text)
+
+
+def exported_to(storage: Storage) -> list[str]:
+    return sorted(storage.read(name).decode(errors="replace") for name in storage.list(_DIRECTORY))
