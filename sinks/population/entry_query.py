@@ -14,6 +14,7 @@ import pyarrow as pa
 from contracts.flags import Metric, unit_kind
 from sinks.population.history import History
 from sinks.population.routes import reported_routes
+from sinks.population.single_calls import interchangeable_versions
 from sinks.population.slices import CALLS_PER_SLICE, Slices, without_copies
 from sinks.population.traffic import Span
 from sinks.query.metrics import Column, EventName, Source, sources_of
@@ -21,6 +22,8 @@ from sinks.query.templates import render
 
 Progress = Callable[[str, float | None], None]
 """Takes the name of the current step, and the share of it that is done if that is known."""
+
+_SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
 
 _THREADS: Final = 2  # slices at a time
 _BATCH: Final = 250_000  # rows
@@ -89,6 +92,16 @@ class EntryReader:
                 self.progress("Measuring units", number / self._slice_count)
                 yield entries
 
+        if self._cached_count:
+            yield from self._read_facts(entries.schema)
+
+    def _read_facts(self, schema: pa.Schema) -> Iterator[pa.Table]:
+        rows = 0
+        for batch in self.connection.sql(self._render("single_calls.sql", of_facts=True)).to_arrow_reader(_BATCH):
+            rows += len(batch)
+            self.progress("Reading facts", rows / self._cached_count)
+            yield pa.Table.from_batches([batch.select(schema.names).cast(schema)])
+
     def _reduce(self, query: str, calls: Slices, readings: Slices, number: int) -> pa.Table:
         window = max(self._windows)
         with self.connection.cursor() as cursor:
@@ -108,8 +121,29 @@ class EntryReader:
         return slices
 
     @cached_property
+    def _cached_count(self) -> int:
+        """How many units are read from their facts, if that saves much; the table `uncached` then has all others."""
+        query, flag_key = self.query, self.history.contract.flag_key
+        calls = int(self.history.traffic.calls.sum())
+        if calls < CALLS_PER_SLICE or query.unit or query.only or query.segments:  # facts lack the segments
+            return 0
+
+        versions = interchangeable_versions(self.history, self._sources, [*query.attributes, *query.ids])
+        [(single_calls,)] = self.connection.execute(_SINGLE_CALLS, [flag_key]).fetchall()
+        if not versions or single_calls < calls / 2:
+            return 0
+
+        uncached = render("population/uncached.sql", versions=versions, **self._values)
+        self.connection.execute(f"CREATE OR REPLACE TEMP TABLE uncached AS {uncached}")
+        [(cached,)] = self.connection.execute(
+            f"{_SINGLE_CALLS} AND hash(unit_id) NOT IN (FROM uncached)", [flag_key]
+        ).fetchall()
+        return int(cached)
+
+    @property
     def _call_count(self) -> int:
-        return 0 if self.query.only else int(self.history.traffic.calls.sum())
+        """How many calls are read from events."""
+        return 0 if self.query.only else int(self.history.traffic.calls.sum()) - self._cached_count
 
     @property
     def _slice_count(self) -> int:
@@ -133,21 +167,28 @@ class EntryReader:
     def _windows(self) -> list[int]:
         return sorted({self.history.contract.window_us, *(column.metric.window_us for column in self.columns)})
 
-    def _render(self, template: str) -> str:
+    def _render(self, template: str, *, of_facts: bool = False) -> str:
+        return render(f"population/{template}", has_cache=bool(self._cached_count), of_facts=of_facts, **self._values)
+
+    @cached_property
+    def _values(self) -> dict[str, object]:
+        """What the templates may name."""
         contract, traffic = self.history.contract, self.history.traffic
         named_units = filter(None, traffic.unit.values)
-        return render(
-            f"population/{template}",
-            query=self.query,
-            contract=contract,
-            variations=self.variations,
-            sources=self._sources,
-            columns=self.columns,
-            windows=self._windows,
+        return {
+            "query": self.query,
+            "contract": contract,
+            "variations": self.variations,
+            "sources": self._sources,
+            "columns": self.columns,
+            "windows": self._windows,
             # Control's route is asked for in the flag's window alone.
-            routes_and_windows=[(0, contract.window_us), *product(range(1, len(self.query.variations)), self._windows)],
-            offline=self.history.during(["offline"]),
-            other_units=sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
-            has_old_events=traffic.unit.where(lambda name: name is None).any(),
-            events_since=traffic.events_since,
-        )
+            "routes_and_windows": [
+                (0, contract.window_us),
+                *product(range(1, len(self.query.variations)), self._windows),
+            ],
+            "offline": self.history.during(["offline"]),
+            "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
+            "has_old_events": traffic.unit.where(lambda name: name is None).any(),
+            "events_since": traffic.events_since,
+        }

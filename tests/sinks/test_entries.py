@@ -70,11 +70,12 @@ class Event:
         return int(np.uint32(zlib.crc32(self.value)).view(np.int32))
 
 
-def draw_events(rng):
-    """Yield the events of units that return and switch. Times are whole half hours, so many are equal."""
-    for unit in map(str, range(40)):
+def draw_events(rng, single_calls):
+    """Yield the events of units that return and switch, and of some that come once. Many times are equal."""
+    for number in range(40 + single_calls):
+        unit = str(number)
         own = rng.choice(VARIATIONS)
-        for hours in {*(rng.integers(0, 144, rng.integers(1, 25)) / 2).tolist()}:
+        for hours in {*(rng.integers(0, 144, rng.integers(1, 25) if number < 40 else 1) / 2).tolist()}:
             variation = str(own if rng.random() < 0.9 else rng.choice(VARIATIONS))
             call = {
                 "event": "call",
@@ -86,7 +87,7 @@ def draw_events(rng):
                 "segments": ["staff" if rng.random() < 0.1 else "public"],
             }
             yield Event(unit, hours, variation, is_call=True, fields=call)
-            for delay in (rng.integers(0, 4, rng.integers(3)) / 2).tolist():
+            for delay in (rng.integers(0, 4, rng.integers(3) if number < 40 or rng.random() < 0.1 else 1) / 2).tolist():
                 outcome = {"event": "done"} | ({"v": int(rng.integers(100))} if rng.random() < 0.8 else {})
                 named = variation if rng.random() < 0.9 else str(rng.choice(VARIATIONS))
                 yield Event(unit, hours + delay, named, is_call=False, fields=outcome)
@@ -154,8 +155,8 @@ def rows_of(entries, contract, scope):
             yield unit, {"variation": variation, "plan": plans.values[plans.codes[row]], **cells}
 
 
-@pytest.mark.parametrize(("seed", "calls_per_slice"), [(0, 10**6), (1, 200), (2, 100)])
-def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice):
+@pytest.mark.parametrize(("seed", "calls_per_slice", "single_calls"), [(0, 10**6, 0), (1, 100, 0), (2, 1_000, 2_000)])
+def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice, single_calls):
     monkeypatch.setattr(entry_query, "CALLS_PER_SLICE", calls_per_slice)
     rng = np.random.default_rng(seed)
     play = Play(
@@ -166,11 +167,11 @@ def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice):
         primaryMetric="last",
         guardrailMetrics=[],
     )
-    events = [*{event.value: event for event in draw_events(rng)}.values()]
+    events = [*{event.value: event for event in draw_events(rng, single_calls)}.values()]
 
-    # Some events come late and some twice. The first half is closed before the second half comes.
+    # Some events come late and some twice. Windows are closed before the rest comes.
     sent = [*events, *(event for event in events if rng.random() < 0.1)]
-    is_early = [event.hours < 48 and rng.random() < 0.9 for event in sent]
+    is_early = [(event.hours < 48 or single_calls > 0) and rng.random() < 0.95 for event in sent]
     for is_first_half in (True, False):
         for event in (event for event, early in zip(sent, is_early, strict=True) if early == is_first_half):
             play.lab.publish("exposures" if event.is_call else "outcomes", event.value)
@@ -180,11 +181,17 @@ def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice):
     with connect(tmp_path, flag="route", flag_views=False) as connection:
         configure_for_entries(connection)
         history = History.read(connection, "route")
-        entries = Entries.read(connection, history, EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True))
+        steps = set()
+        query = EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True)
+        entries = Entries.read(connection, history, query, lambda step, _: steps.add(step))
+    assert ("Reading facts" in steps) == bool(single_calls)
+
+    by_unit = {}
+    for event in events:
+        by_unit.setdefault(event.unit, []).append(event)
 
     for name, scope in SCOPES.items():
-        units = {event.unit for event in events}
-        expected = {unit: model_entry([event for event in events if event.unit == unit], scope) for unit in units}
+        expected = {unit: model_entry(own, scope) for unit, own in by_unit.items()}
         assert dict(rows_of(entries, history.contract, name)) == {unit: row for unit, row in expected.items() if row}
 
 

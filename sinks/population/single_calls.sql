@@ -1,0 +1,29 @@
+-- A row is what entries.sql gives for a unit with one call and at most one outcome, read from its fact.
+WITH calls AS (
+    {% include "population/calls.sql" %}
+)
+SELECT
+    COLUMNS('^(unit|variation|scopes|partition|failed|cancelled|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id)$'),
+    time AS entered_at,
+    1 AS calls,
+    failed::INTEGER AS unanswered,
+    fell_back::INTEGER AS fallbacks,
+    fell_back AS fallback,
+    0 AS active_seconds,
+    has_drifted AS route_drift,
+    false AS crossover,
+    false AS variation_mismatch,
+    outcomes > 0 AS answered
+    {% for route, window in routes_and_windows %}
+    , (100 * (routes >> {{ route }} & 1))::UTINYINT AS ran_{{ route }}_{{ window }}
+    {% endfor %}
+    {% for column in columns %}
+    , metrics[{{ column.metric.name | literal }}] AS {{ column.name }}
+    , 0::FLOAT AS {{ column.name }}_lacking
+    {% if column.metric.per_call %}
+    , ({{ column.name }} IS NOT NULL)::INTEGER AS {{ column.name }}_size
+    , if({{ column.name }} IS NULL, NULL, [{{ column.name }}]) AS {{ column.name }}_calls
+    {% endif %}
+    {% endfor %}
+FROM calls
+WHERE scopes > 0
