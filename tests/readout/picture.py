@@ -31,7 +31,7 @@ def _main() -> None:
             )
             shown.set_content(text)
             below = shown.evaluate("document.querySelector('.milestones').getBoundingClientRect().bottom")
-            shown.set_viewport_size({"width": _WIDTH, "height": round(below) + 24})
+            shown.set_viewport_size({"width": _WIDTH, "height": round(below) + 12})
             picture = (
                 Image.open(BytesIO(shown.screenshot())).convert("RGB").quantize(_COLORS, Image.Quantize.MAXCOVERAGE)
             )
