@@ -12,6 +12,8 @@ from evidence_pipeline import EvidenceError, open_lake
 from evidence_pipeline.launcher import PACKAGES
 from tests.readout.lakes import FLAG, Unit, written
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_weighted_means_of_the_units_are_the_readouts_figures(lake):
     opened = open_lake(lake)

@@ -22,6 +22,8 @@ from tests.pipeline.lab import Lab
 from tests.readout.lakes import BEGIN, joined
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 FLAG = """\
 flag: {key: route, type: string, variations: {control: a, candidate: b}}
 experiment:
