@@ -4,6 +4,7 @@
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import cached_property
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
@@ -39,9 +40,15 @@ class Differences:
     """Compares the columns of rows that have the further columns `unit` and `arm`. Each unit counts once."""
 
     def __init__(self, rows: Sheet) -> None:
-        [(count,)] = rows.select("count(*)")
         self._rows = rows
-        self._sample = replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MOST_ROWS + 1} = 0)")
+
+    @cached_property
+    def _sample(self) -> Sheet:
+        rows = self._rows
+        [(count,)] = rows.select("count(*)")
+        if count < _MOST_ROWS:
+            return rows
+        return replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MOST_ROWS + 1} = 0)")
 
     def in_number(self, value: str) -> str | None:
         """Say how a number differs; None if that may be chance."""

@@ -44,7 +44,7 @@ class Shape:
         """The rows with the further columns `unit` and `arm`."""
         unit = self.layout.value("unit", "file || line")
         rows = f"SELECT *, {unit} AS unit, {self.variation} AS arm FROM {self.layout.sheet.rows}"
-        return replace(self.layout.sheet, rows=f"(FROM ({rows}) WHERE unit IS NOT NULL AND arm IS NOT NULL)")
+        return replace(self.layout.sheet, rows=f"({rows} WHERE unit IS NOT NULL AND arm IS NOT NULL)")
 
     @cached_property
     def arms(self) -> int:

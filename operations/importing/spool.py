@@ -93,6 +93,10 @@ class Spool:
         while batch := [*islice(rows, _BATCH)]:
             self._connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SPOOLED)).insert_into("spool")
 
+    def add_query(self, query: str) -> None:
+        """Add the result of a query that has the columns of `Spooled`, in their order."""
+        self._connection.execute(f"INSERT INTO spool {query}")
+
     def count(self, condition: str = "event IS NOT NULL") -> int:
         [(count,)] = self._connection.sql(f"SELECT count(*) FROM spool WHERE {condition}").fetchall()
         return int(count)

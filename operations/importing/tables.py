@@ -1,27 +1,25 @@
 """Turns each row of a table into an exposure and its outcomes, with IDs that are the same in every import.
 
-SQL reads the cells in their notation. The entries of a source file, as the relay has them, then make the events.
+SQL reads the cells in their notation. Entries of a source file, as the relay has them, describe the events. SQL applies
+them too, which is several times faster than mapping each row in Python.
 """
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
+import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
-
-import msgspec
 
 from contracts.columns import Kind
 from contracts.flags import Contract, Metric, unit_kind
 from contracts.limits import MESSAGE_LENGTH
-from contracts.mapping import SourceMapping
 from contracts.source_files import ATTRIBUTE, EventEntry
 from contracts.text import shortened
 from contracts.times import format_time, parse_time
 from operations.importing.columns import TableLayout
 from operations.importing.names import NO_FAILURE, snake_case
-from operations.importing.spool import SkippedRow, Spool, Spooled
+from operations.importing.spool import SkippedRow, Spool
 from operations.importing.variations import lookup, no_variation
 from sinks.files.cells import END_OF_DAY, is_midnight
 from sinks.files.delimited import BadRow, Reject
@@ -111,9 +109,9 @@ class TableImport:
         self._report_cells(is_good, lose_cell)
         self._parse_rows(is_good)
         if self.is_exposed:
-            spool.add(self._events(self._exposure(), "true", skip))
+            spool.add_query(self._events(self._exposure(), "true"))
         for event, fields in self._outcome_fields().items():
-            spool.add(self._events(self._entry("outcome", event, fields), self._happened(event, fields), skip))
+            spool.add_query(self._events(self._entry("outcome", event, fields), self._happened(event, fields)))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
 
     @property
@@ -245,23 +243,37 @@ class TableImport:
             constants["flagKey"] = self.contract.flag_key
         return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
 
-    def _events(self, entry: EventEntry, condition: str, skip: Skip) -> Iterator[Spooled]:
-        event = entry.set["event"]
+    def _events(self, entry: EventEntry, condition: str) -> str:
+        """Return a query of the entry's events, with the columns of the spool."""
+        event = str(entry.set["event"])
+        flag_key = literal(self.contract.flag_key) if self.is_exposed else "NULL"
         identity = "row_id" if event in {_EXPOSURE, OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
-        rows = f"""(
-            SELECT *, {identity} AS identity, coalesce(unit, row_id) AS unit_id,
-                strftime(make_timestamp(time), '%Y-%m-%dT%H:%M:%S.%fZ') AS moment
-            FROM parsed WHERE {condition})"""
-        columns = ", ".join(dict.fromkeys(("file", "line", "time", *map(str, entry.fields.values()))))
-        mapping = SourceMapping([entry])
-        flag_key = entry.set.get("flagKey")
-        encode = msgspec.json.Encoder().encode
+        return f"""
+            SELECT file, line, {literal(entry.kind)}, {flag_key}, {literal(event)}, unit_id, time, identity,
+                encode({_event_json(entry)})
+            FROM (
+                SELECT *, {identity} AS identity, coalesce(unit, row_id) AS unit_id,
+                    replace(strftime(make_timestamp(time), '%Y-%m-%dT%H:%M:%S.%fZ'), '.000000', '') AS moment
+                FROM parsed WHERE {condition}
+            )"""
 
-        with closing(self.layout.sheet.connection.cursor()) as reader:  # the spool writes meanwhile
-            for row in replace(self.layout.sheet, connection=reader, rows=rows).records(columns):
-                file, line, time, unit_id = row["file"], row["line"], row["time"], row["unit_id"]
-                events, problem = mapping.apply(row, row["identity"], time)
-                if problem:
-                    skip(SkippedRow(BadRow(file, line, problem), entry.kind, row.get("variation"), unit_id))
-                for kind, fields in events:
-                    yield Spooled(file, line, kind, flag_key, event, unit_id, time, row["identity"], encode(fields))
+
+def _event_json(entry: EventEntry) -> str:
+    """Return an entry's event as JSON in SQL. Its paths are columns, and it has no conditions or conversions."""
+    values = {name: literal(str(constant)) for name, constant in entry.set.items()}
+    values |= {name: str(column) for name, column in entry.fields.items()}
+
+    fields: dict[str, str] = {}
+    attributes: dict[str, str] = {}
+    for name, value in values.items():
+        target = attributes if name.startswith(ATTRIBUTE) else fields
+        target[name.removeprefix(ATTRIBUTE)] = f"to_json({value})"
+    if attributes:
+        fields["attributes"] = f"nullif({_json_object(attributes)}, '{{}}')"
+    return _json_object(fields)
+
+
+def _json_object(members: Mapping[str, str]) -> str:
+    """Return an object in SQL, without the members that are NULL."""
+    pairs = ", ".join(f"{literal(json.dumps(name) + ':')} || {value}" for name, value in members.items())
+    return f"'{{' || concat_ws(',', {pairs}) || '}}'"

@@ -206,20 +206,18 @@ def _load_csv(
 ) -> Sheet:
     columns = [Column(text.header[place].strip(), f"c{place}", "VARCHAR") for place in places]
     names = [column.cell + suffix for column in columns for suffix in _SUFFIXES]
-    connection.execute(
-        f"CREATE OR REPLACE TABLE {table} (line BIGINT, {', '.join(f'{name} VARCHAR' for name in names)})"
-    )
+    _create_table(connection, table, text.file, names)
 
     rows = text.rows(reject)
     while batch := _next_batch(rows, len(text.header), places):
         connection.from_arrow(batch).insert_into(table)
 
-    return Sheet(connection, text.file, _with_file(table, text.file), columns, text.may_group_with_dots)
+    return Sheet(connection, text.file, table, columns, text.may_group_with_dots)
 
 
 def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: Reject) -> Iterator[Sheet]:
     """Yield the sheet of a file that has fields. Each path of a nested field is a column."""
-    connection.execute(f"CREATE OR REPLACE TABLE {table} (line BIGINT)")
+    _create_table(connection, table, file.name, [])
     columns: dict[str, Column] = {}
     rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
     while batch := [*islice(rows, _BATCH // 10)]:
@@ -237,11 +235,13 @@ def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile
             arrays |= _stored(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
         connection.from_arrow(pa.table(arrays)).insert_into(table)
     if columns:
-        yield Sheet(connection, file.name, _with_file(table, file.name), [*columns.values()])
+        yield Sheet(connection, file.name, table, [*columns.values()])
 
 
-def _with_file(table: str, file: str) -> str:
-    return f"(SELECT {literal(file)} AS file, * FROM {table})"
+def _create_table(connection: duckdb.DuckDBPyConnection, table: str, file: str, cells: Sequence[str]) -> None:
+    """Create a sheet's table. `file` is a generated column, since a subquery slows down queries of wide tables."""
+    columns = [f"file VARCHAR AS ({literal(file)})", "line BIGINT", *(f"{cell} VARCHAR" for cell in cells)]
+    connection.execute(f"CREATE OR REPLACE TABLE {table} ({', '.join(columns)})")
 
 
 def _stored(cell: str, texts: Sequence[str | None], *, has_nulls: bool) -> dict[str, pa.Array]:

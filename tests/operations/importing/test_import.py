@@ -90,6 +90,16 @@ def test_skipped_rows_count_against_the_evidence(user):
         assert f"{skipped} of candidate" in evidence.text
 
 
+def test_texts_and_empty_cells_reach_the_events_as_they_are(user):
+    plans = ['a "b" \\ ü\n{}', ""]
+    rows = tickets(4, plan=lambda n, _: plans[n // 2], cost=lambda n, _: ("1e-7", "")[n // 2])
+    assert user.imports("x.csv", *rows, attributes=("plan",)).bad_rows == []
+    assert user.query("SELECT unit_id, attributes['plan'], cost FROM units_x WHERE variation = 'control'") == [
+        ("t0", plans[0], 1e-7),
+        ("t2", None, None),
+    ]
+
+
 def test_rows_without_a_model_do_not_say_what_ran(user):
     user.imports("x.csv", *tickets(4, model=lambda n, _: "gpt-4.1" if n else ""))
     rows = user.query("SELECT unit_id, model_route, prompt_version, failed FROM events WHERE kind = 'exposure'")
