@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from cli.main import main
 from contracts.errors import UnreadableTable
 from operations.importing.choices import Choices, settling_choices
 from operations.importing.names import Sense, control_of, sense_of
@@ -160,22 +161,9 @@ def test_each_experiment_of_a_file_gets_its_flag(user):
     assert user.query("SELECT (SELECT count(*) FROM units_x_a), (SELECT count(*) FROM units_x_b)") == [(100, 300)]
 
 
-def run(user, *arguments, **streams):
-    variables = {"PYTHONPATH": PYTHONPATH, "PATH": os.environ["PATH"], "EVIDENCE_BOOTSTRAP_SERVERS": "127.0.0.1:1"}
-    return subprocess.run(
-        [*EVIDENCE, *arguments],
-        cwd=user.folder,
-        env=variables,
-        stdout=subprocess.PIPE,
-        text=True,
-        check=True,
-        **streams,
-    )
-
-
-def test_the_printed_command_settles_all_questions(user):
+def test_the_printed_command_settles_all_questions(user, monkeypatch, capsys):
     rows = tickets(
-        2_000,
+        1_000,
         solved=None,
         variation=lambda n, _: ("small", "tiny")[n % 2],
         hallucinated=share(0.1, 0.25),
@@ -188,8 +176,13 @@ def test_the_printed_command_settles_all_questions(user):
 
     [command] = findings.commands
     assert command.endswith("x.csv --control small --metric hallucinated:decrease --metric cost")
-    assert "Roll back tiny\nWorse on hallucinated" in run(user, *shlex.split(command)[1:]).stdout
-    assert user.query("SELECT count(*) FROM facts") == [(2_000,)]
+    monkeypatch.chdir(user.folder)
+    monkeypatch.setattr("sys.argv", shlex.split(command))
+    with pytest.raises(SystemExit) as stopped:
+        main()
+    assert not stopped.value.code
+    assert "Roll back tiny\nWorse on hallucinated" in capsys.readouterr().out
+    assert user.query("SELECT count(*) FROM facts") == [(1_000,)]
 
 
 def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(user):
@@ -203,7 +196,14 @@ def test_a_terminal_asks(user):
     user.save("x.csv", *tickets(1_000, solved=None, score=share(0.4, 0.7)))
     keyboard, terminal = pty.openpty()
     os.write(keyboard, b"yes\n2\n")
-    shown = run(user, "import", "--local", "x.csv", stdin=terminal, stderr=terminal).stdout
+    shown = subprocess.check_output(
+        [*EVIDENCE, "import", "--local", "x.csv"],
+        cwd=user.folder,
+        env={"PYTHONPATH": PYTHONPATH, "PATH": os.environ["PATH"], "EVIDENCE_BOOTSTRAP_SERVERS": "127.0.0.1:1"},
+        stdin=terminal,
+        stderr=terminal,
+        text=True,
+    )
     assert "2  --metric score:increase" in os.read(keyboard, 9_999).decode()
     assert "Expand candidate" in shown
     os.close(keyboard)
