@@ -99,7 +99,7 @@ class EntryReader:
         rows = 0
         for batch in self.connection.sql(self._render("single_calls.sql", of_facts=True)).to_arrow_reader(_BATCH):
             rows += len(batch)
-            self.progress("Reading facts", rows / self._cached_count)
+            self.progress("Reading facts", min(rows / self._cached_count, 1))
             yield pa.Table.from_batches([batch.select(schema.names).cast(schema)])
 
     def _reduce(self, query: str, calls: Slices, readings: Slices, number: int) -> pa.Table:
@@ -122,7 +122,7 @@ class EntryReader:
 
     @cached_property
     def _cached_count(self) -> int:
-        """How many units are read from their facts, if that saves much; the table `uncached` then has all others."""
+        """At least how many units are read from their facts; 0 if that saves little. `uncached` has all others."""
         query, flag_key = self.query, self.history.contract.flag_key
         calls = int(self.history.traffic.calls.sum())
         if calls < CALLS_PER_SLICE or query.unit or query.only or query.segments:  # facts lack the segments
@@ -135,10 +135,7 @@ class EntryReader:
 
         uncached = render("population/uncached.sql", versions=versions, **self._values)
         self.connection.execute(f"CREATE OR REPLACE TEMP TABLE uncached AS {uncached}")
-        [(cached,)] = self.connection.execute(
-            f"{_SINGLE_CALLS} AND hash(unit_id) NOT IN (FROM uncached)", [flag_key]
-        ).fetchall()
-        return int(cached)
+        return max(int(single_calls) - len(self.connection.table("uncached")), 1)
 
     @property
     def _call_count(self) -> int:

@@ -19,6 +19,8 @@ SHOWN: Final = 3
 _TRIED: Final = 500
 """Units of each variation. Services may trace only a sample of their calls."""
 
+_HAS_TRACES: Final = "SELECT 1 FROM source.records WHERE flag_key = ? AND trace_id IS NOT NULL LIMIT 1"
+
 
 class Trace(NamedTuple):
     """A trace of a unit."""
@@ -31,6 +33,9 @@ class Trace(NamedTuple):
 
 def worst_traces(population: Population, candidate: str, metric: Metric | Ratio) -> Iterator[Trace]:
     """Yield traces of control and then of the candidate, the worst first. A ratio goes by its numerator."""
+    if not population.connection.execute(_HAS_TRACES, [population.history.contract.flag_key]).fetchall():
+        return
+
     read, sign = metric.parts[0], 1 if metric.goal == "decrease" else -1
     cohort = population.cohort(candidate, PHASE, metric.unit)
     chosen = pa.concat_tables(_worst_units(cohort, read, sign, so_far=population.is_provisional))
