@@ -45,9 +45,9 @@ class Values:
     """NaN without a value."""
     size: Floats | None = None
     """The denominator of a ratio, or the number of calls; None for 1."""
-    is_per_call: bool = False
     calls: pa.ListArray | None = None
     """The single values of a metric that compares calls, if a quantile or a view needs them."""
+    is_per_call: bool = False
     lacking: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
     unanswered: Integers | None = None
