@@ -11,6 +11,7 @@ import typer
 from cli.console import JsonOption, print_table, say
 from contracts.comparison import Arm
 from contracts.errors import LakeError, SettingsError, UnknownFlag
+from contracts.figures import amount
 from contracts.flags import Contract, load_contract
 from contracts.margins import Margin
 from pipeline.flag_directory import contracts_at
@@ -123,7 +124,7 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
-    from readout.format import amount, label, listed, unit_name  # noqa: PLC0415
+    from readout.format import label, listed, unit_name  # noqa: PLC0415
     from readout.terminal import framed  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)

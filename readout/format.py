@@ -1,4 +1,4 @@
-"""Numbers, times and names as people read them, the same on the terminal and on the page."""
+"""The rows, times and names of a readout as people read them, the same on the terminal and on the page."""
 
 import math
 from collections.abc import Callable, Iterable, Sequence
@@ -6,11 +6,10 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Final
 from urllib.parse import quote
 
+from contracts.figures import amount
 from readout.result import EffectRow
 
-_SMALL: Final = 1e-2
 _NEGLIGIBLE: Final = 1e-3  # percent
-_THOUSAND: Final = 1_000
 _MOST: Final = 3  # names in a sentence
 _FAR: Final = timedelta(days=180)
 _CURRENCIES: Final = {"USD": "$", "EUR": "€", "GBP": "£"}
@@ -37,17 +36,6 @@ def unit_name(unit: str | None) -> str:
     return bare[:-1] + "ies" if bare.endswith("y") else bare + "s"
 
 
-def amount(value: float | None, kind: str) -> str:
-    """Return a metric's value; proportions in percent."""
-    if value is None:
-        return "–"
-    if kind == "proportion":
-        return f"{value * 100:.{2 if 0 < value < _SMALL else 1}f}%"
-    if abs(value) >= _THOUSAND:
-        return f"{value:,.0f}".replace("-", "−")
-    return (f"{value:.3g}" if abs(value) >= _SMALL or value == 0 else f"{value:.2g}").replace("-", "−")
-
-
 def measured(value: float | None, row: EffectRow) -> str:
     """Return a value of a row's metric with its unit, as in 840 ms or $0.02."""
     return "–" if value is None else with_unit(amount(value, row.kind), row)
@@ -61,11 +49,6 @@ def with_unit(number: str, row: EffectRow) -> str:
         digits = number.lstrip("+−")
         return number.removesuffix(digits) + symbol + digits
     return f"{number} {row.measured_in}"
-
-
-def share(value: float) -> str:
-    """Return a share of units in percent, with a digit where it is small."""
-    return f"{value * 100:.1f}%" if 0 < value < 10 * _SMALL and round(value * 1000) % 10 else f"{value * 100:.0f}%"
 
 
 def change(row: EffectRow) -> str:
@@ -112,14 +95,6 @@ def ahead(time: datetime, now: datetime) -> str:
 def moment(time: datetime) -> str:
     """Return a time, as in 6 January 14:05."""
     return f"{day(time)} {time:%H:%M}"
-
-
-def duration(seconds: float) -> str:
-    """Return a metric window, as in 7 days."""
-    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= length:
-            return f"{seconds / length:g} {unit}{'' if seconds == length else 's'}"
-    return f"{seconds:g} seconds"
 
 
 def to_second(time: datetime) -> datetime:

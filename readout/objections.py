@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from string import Formatter
 from typing import Any, Final, NamedTuple
 
-from readout.format import amount, change, day, moment, plain, share, shortlist
+from contracts.figures import amount, share
+from readout.format import change, day, moment, plain, shortlist
 from readout.result import Rule
 
 

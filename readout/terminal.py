@@ -10,6 +10,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from contracts.text import safe
 from readout import words
 from readout.format import address_of, change, day, interval, label, measured, moment, plain
 from readout.result import FullReadout, MetricRow, Readout
@@ -35,26 +36,26 @@ def rendered(readout: Readout, width: int, trace_url: str | None = None) -> Rend
     parts: list[RenderableType] = []
     for signal in readout.signals:
         if signal.recent:
-            what = f"{_visible(words.of_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
+            what = f"{safe(words.of_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
             parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), what))
     parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
     parts.append(Text(f"{readout.question}\n", "dim"))
     parts.append(Text(words.headline(readout), "bold underline"))
     if why:
-        parts.append(Text(_visible(why)))
+        parts.append(Text(safe(why)))
     if commands := words.commands(readout):
-        lines = "".join(f"\n{_visible(command)}" for command in commands)
+        lines = "".join(f"\n{safe(command)}" for command in commands)
         parts.append(Text(lines, no_wrap=True, overflow="ignore"))  # so that they can be copied
     if advice:
         table = Table.grid(padding=(0, 2))
         for name, step, reason in advice:
             style = "bold red" if step in _STOPS else "bold"
-            table.add_row(Text(name, "bold"), Text(plain(step), style), Text(_visible(reason)))
+            table.add_row(Text(name, "bold"), Text(plain(step), style), Text(safe(reason)))
         parts.append(Padding(table, (1, 0, 0, 0)))
     if isinstance(readout, FullReadout):
         parts += [Padding(each, (1, 0, 0, 0)) for each in (*_body(readout, width), *_traces(readout, trace_url))]
     if remarks := words.remarks(readout):
-        parts.append(Padding(Text("\n".join(map(_visible, remarks))), (1, 0, 0, 0)))
+        parts.append(Padding(Text("\n".join(map(safe, remarks))), (1, 0, 0, 0)))
     return Group(*parts, Padding(_decision(readout), (1, 0)))
 
 
@@ -100,7 +101,7 @@ def _proofs(readout: FullReadout) -> Table:
     for proof in readout.proofs:
         name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
         status = Text(words.PROOFS[proof.status], _PROOFS[proof.status])
-        table.add_row(Text(name), status, Text(_visible(proof.text), "dim" if proof.status == "shown" else ""))
+        table.add_row(Text(name), status, Text(safe(proof.text), "dim" if proof.status == "shown" else ""))
     return table
 
 
@@ -110,7 +111,7 @@ def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
         lines = [Text(f"Traces for {plain(row.name)}", "bold"), Text(words.how_chosen(readout, row), "dim")]
         width = max(len(trace.variation) for trace in traces)
         for trace in traces:
-            address = _visible(address_of(trace.trace_id, trace_url))
+            address = safe(address_of(trace.trace_id, trace_url))
             lines.append(Text.assemble(f"{trace.variation:<{width}}  {address}  ", (words.of_trace(trace, row), "dim")))
         yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
@@ -187,7 +188,7 @@ def _decision(readout: Readout) -> Table:
     ]
     rows: dict[str, str | Text] = {}
     if isinstance(readout, FullReadout) and words.has_segments(readout):
-        rows["Segments"] = _visible(words.segments(readout))
+        rows["Segments"] = safe(words.segments(readout))
     rows |= {
         "State": Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states"),
         "Decides": (decision.owner or "nobody named") + (f", by {day(decision.date)}" if decision.date else ""),
@@ -201,8 +202,3 @@ def _decision(readout: Readout) -> Table:
     for name, text in rows.items():
         table.add_row(Text(name, "dim"), text if isinstance(text, Text) else Text(text))
     return table
-
-
-def _visible(text: str) -> str:
-    """Return text that quotes records so that it cannot control the terminal."""
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

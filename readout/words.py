@@ -6,8 +6,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from contracts.figures import duration
 from contracts.margins import Margin
-from readout.format import ahead, day, duration, label, listed, measured, moment, unit_name
+from readout.format import ahead, day, label, listed, measured, moment, unit_name
 from readout.reasons import of_test, of_variation, reasons
 from readout.result import EffectRow, FullReadout, MetricRow, NextStep, Readout, SignalRow, TraceRow
 from readout.thresholds import LEAST_CONTRAST

@@ -14,11 +14,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import DAY, HOUR
+from contracts.figures import amount, length_of
 from contracts.flag_files import ComparisonRule
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric
 from contracts.times import format_time
 from signals.betting import COHORT, FIRST_STAKE, Cohorts, log_evidence
-from signals.detector import Carried, Detector, Scale, Stretch, Watch, by_variation, hashes, length_of
+from signals.detector import Carried, Detector, Scale, Stretch, Watch, by_variation, hashes
 from signals.entries import ANY_VARIATION, EXPOSED, Entries, entries_of, may_wait, period_of
 from signals.readings import is_in_window_sql, is_read_sql, reading_sql, readings
 from signals.rollbacks import is_abandoned, is_rolled_back
@@ -224,9 +225,7 @@ class Comparison(Detector[ComparisonRule]):
     def summary(self, signal: Signal) -> str:
         numbers, margin = signal.evidence.numbers, self.rule.worse_by
         is_share = self.metric.kind == "proportion"
-        value, control = (
-            f"{numbers[name]:.1%}" if is_share else _figure(numbers[name]) for name in ("value", "control")
-        )
+        value, control = (amount(numbers[name], "proportion" if is_share else "mean") for name in ("value", "control"))
         allowed = f"{100 * margin.amount:g} points" if is_share and not margin.is_relative else str(margin)
         units = f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation}"
         span = length_of(signal.time - signal.evidence.since)
@@ -369,7 +368,3 @@ def _is_eligible(contract: Contract, segments: pa.ListArray) -> Booleans:
         is_eligible[row[named.where(lambda name: name == contract.eligible_segment)]] = True
     is_eligible[row[named.where(contract.exclusions.__contains__)]] = False
     return is_eligible
-
-
-def _figure(value: float) -> str:
-    return f"{value:,.0f}" if abs(value) >= 1_000 else f"{value:.4g}"  # noqa: PLR2004 - four digits

@@ -16,7 +16,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import Kind
-from contracts.durations import HOUR, MINUTE
 from contracts.flag_files import RollbackRule
 from contracts.flags import Contract
 from contracts.placement import murmur2_partition
@@ -276,12 +275,6 @@ def hashes(unit_ids: pa.ChunkedArray) -> Integers:
 def published_at(events: pa.Table) -> Integers:
     """Return when each event was published, or happened if that is later or the only time that is known, in µs."""
     return np.maximum(times(pc.coalesce(events["record_time"], events["event_time"])), times(events["event_time"]))
-
-
-def length_of(microseconds: float) -> str:
-    """Return a length of time, as in 15 minutes or 4 hours."""
-    is_long = microseconds >= 2 * HOUR
-    return f"{round(microseconds / (HOUR if is_long else MINUTE), 1):g} {'hours' if is_long else 'minutes'}"
 
 
 def events_of(signal: Signal, which: str, before: int = 0) -> str:

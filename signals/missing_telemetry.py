@@ -11,8 +11,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import DAY, MINUTE
+from contracts.figures import length_of
 from contracts.flag_files import State, TelemetryRule
-from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, events_of, length_of, published_at
+from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, events_of, published_at
 from signals.signal import Signal
 from signals.windows import STEP, Floats, Sightings, together, without_outliers
 from sinks.formats.arrays import Booleans, Integers, times

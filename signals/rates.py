@@ -17,19 +17,10 @@ import pyarrow.compute as pc
 
 from contracts.aggregates import Aggregate, traits
 from contracts.durations import HOUR, MINUTE
+from contracts.figures import length_of
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
-from signals.detector import (
-    HASHES,
-    LEAST_UNITS,
-    Detector,
-    Scale,
-    Stretch,
-    Watch,
-    by_variation,
-    events_of,
-    length_of,
-)
+from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, by_variation, events_of
 from signals.readings import is_read_sql, reading_sql, readings
 from signals.rollbacks import is_rolled_back
 from signals.signal import Signal

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 import duckdb
 import numpy as np
 
+from contracts.figures import share
 from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime
-from readout.format import share
 from readout.observed import Coverage, Stop
 from readout.thresholds import MANY, PLACEHOLDER_SHARE
 from sinks.population.cohort import Cohort, Measurement

@@ -10,10 +10,11 @@ from pydantic import BaseModel
 
 from contracts.comparison import Arm
 from contracts.durations import DAY, HOUR
+from contracts.figures import share
 from contracts.flags import Contract
 from contracts.models import parse_model
 from contracts.times import to_datetime
-from readout.format import listed, moment, rounded, share, to_second
+from readout.format import listed, moment, rounded, to_second
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, ordered
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from contracts.aggregates import traits
+from contracts.figures import amount
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
 from readout.assessment import Assessment
 from readout.comparison import values_needed
-from readout.format import amount
 from readout.objections import Objection
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, Sample, SignalSeen
 from readout.proofs.hidden_harm import find_hidden_harm

@@ -4,9 +4,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
+from contracts.figures import share
 from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
-from readout.format import listed, moment, plain, share, shortlist
+from readout.format import listed, moment, plain, shortlist
 from readout.objections import Objection
 from readout.observed import Dominant, ordered
 from readout.proofs.proof import Proof

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Final
 
+from contracts.figures import amount, share
 from contracts.margins import Margin
 from readout.assessment import Assessment
 from readout.comparison import Standard, compare, has_margin
-from readout.format import amount, share
 from readout.objections import Objection
 from readout.observed import Sample
 from readout.proofs.proof import Proof, share_metric

@@ -9,7 +9,8 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from readout.format import amount, capital, day, listed, moment
+from contracts.figures import amount
+from readout.format import capital, day, listed, moment
 from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
 
 REASONS: Final[Mapping[str, str]] = {

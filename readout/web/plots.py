@@ -8,7 +8,8 @@ from functools import partial
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
-from readout.format import label, measured, moment, share, with_unit
+from contracts.figures import share
+from readout.format import label, measured, moment, with_unit
 from readout.result import FullReadout, MetricRow, Readout, Trend
 from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
 
