@@ -112,7 +112,7 @@ def _mean_lacking(shares: npt.NDArray[np.float32], has_value: Booleans, is_read:
     is_lacking = has_value & (shares > 0)
     if not is_lacking.any():
         return 0.0
-    return round(float(shares[is_lacking].sum(dtype=float)) / np.count_nonzero(is_lacking | is_read), 6)
+    return round(float(shares[is_lacking].sum(dtype=float)) / int(np.count_nonzero(is_lacking | is_read)), 6)
 
 
 def _effective_size(weights: Floats) -> float:

@@ -41,7 +41,9 @@ def test_the_example_names_its_metrics_and_the_longest_window() -> None:
     assert CONTRACT.fact_metrics == (
         Metric("resolved", outcome, "resolvedWithoutEscalation", "proportion", "last", day, "increase", role="primary"),
         Metric("human_correction", outcome, "humanCorrection", "proportion", "any", day, "decrease", role="guardrail"),
-        Metric("latency", outcome, "latencyMs", "quantile", "max", HOUR, "decrease", 0.95, "guardrail", measured_in="ms"),
+        Metric(
+            "latency", outcome, "latencyMs", "quantile", "max", HOUR, "decrease", 0.95, "guardrail", measured_in="ms"
+        ),
         Metric("cost", outcome, "estimatedCost", "mean", "sum", day, "decrease", role="guardrail", measured_in="USD"),
         Metric(
             "reopened",

@@ -3,6 +3,7 @@
 import json
 from datetime import timedelta
 
+import msgspec
 import numpy as np
 
 from contracts.flags import load_contract
@@ -130,7 +131,10 @@ class Play:
 
     def read(self, *, close=True, **options):
         self.work(close=close)
-        return readout(observe(self.root, "route", at(self.now), **options))
+        observed = observe(self.root, "route", at(self.now), **options)
+        result = readout(observed)
+        msgspec.json.encode([observed, result])  # as --save and --json do; it refuses NumPy's numbers
+        return result
 
     def ask(self, sql):
         with connect(self.root) as connection:

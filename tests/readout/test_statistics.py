@@ -25,7 +25,7 @@ def effect(control: Arm, treatment: Arm, tuned_to: int, alpha: float = ALPHA, ra
 
 def values_of(total, size=None, calls=None) -> Values:
     everyone = np.ones(len(total), bool)
-    return Values(everyone, everyone, np.asarray(total, float), size, calls)
+    return Values(everyone, everyone, np.asarray(total, float), size, calls=calls)
 
 
 def proportion(yes: int, count: int) -> Arm:

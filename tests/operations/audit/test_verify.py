@@ -322,7 +322,7 @@ def test_a_lake_of_a_version_that_read_fewer_forms_is_clean(monkeypatch: pytest.
     """It refused records that are read today. A valid record is still missed."""
     odd = [outcome("u1", 2, cost=None), outcome("u1", 2, status="done"), b"\xef\xbb\xbf" + outcome("u1", 2)]
     with monkeypatch.context() as patch:
-        patch.setattr("pipeline.decode.decoder.standardized", None)
+        patch.setattr("pipeline.decode.spellings.Spellings.read", lambda *_: None)
         patch.setattr("pipeline.decode.envelopes.BOM_UTF8", b"none")
         strict = MODELS["outcome"].model_validate_json
         patch.setattr("pipeline.decode.judge.read_event", lambda _kind, text: (strict(text), ()))
