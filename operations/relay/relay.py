@@ -26,7 +26,8 @@ from operations.relay.publisher import Publisher, Tally
 from operations.relay.reading import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
 from operations.relay.sources import load_sources, no_sources, source_texts
 from pipeline.clock import Clock
-from pipeline.read.relay_progress import RelayMark, committed_offsets, read_mark, relay_group
+from pipeline.read.group_offsets import committed_offsets
+from pipeline.read.relay_progress import RelayMark, read_mark, relay_group
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
 from pipeline.settings import Settings
 
@@ -239,7 +240,7 @@ class Relay:
         while True:
             try:
                 admin = await_brokers(self._settings.librdkafka())
-                commits = committed_offsets(admin, relay_group(self._settings))
+                commits = committed_offsets(self._settings, relay_group(self._settings))
                 return {(commit.topic, commit.partition): commit for commit in commits}, offsets_of(admin, topics)
             except KafkaUnavailable as error:
                 if self._stop.wait(1):

@@ -15,7 +15,8 @@ from operations.relay.formats import Formats
 from operations.relay.publisher import Publisher, RelayLetter
 from operations.relay.reading import Place, new_consumer, read_ranges
 from operations.relay.sources import load_sources, no_sources, source_texts
-from pipeline.read.relay_progress import committed_offsets, relay_dead_letter_topic, relay_group, retry_group
+from pipeline.read.group_offsets import committed_offsets
+from pipeline.read.relay_progress import relay_dead_letter_topic, relay_group, retry_group
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
 from pipeline.settings import Settings
 
@@ -39,7 +40,7 @@ class Retry:
     def dead_letters(self) -> None:
         """Relay the records of all waiting dead letters. Those that fail again get a new one."""
         name = relay_dead_letter_topic(self._settings)
-        retried = {commit.partition: commit.offset for commit in committed_offsets(self._admin, self._group)}
+        retried = {commit.partition: commit.offset for commit in committed_offsets(self._settings, self._group)}
         topic = offsets_of(self._admin, [name]).get(name)
         ends = topic.end if topic else {}
         waiting = {(name, number): range(retried.get(number, 0), end) for number, end in ends.items()}

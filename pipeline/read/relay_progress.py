@@ -7,24 +7,21 @@ topic, events after its mark may still come, so no window closes beyond it. That
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException
-from confluent_kafka import KafkaError as Code
 from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import MINUTE
-from contracts.errors import KafkaError, KafkaUnavailable
+from contracts.errors import KafkaError
 from contracts.records import TopicOffsets
-from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
+from pipeline.read.group_offsets import committed_offsets
+from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.settings import Settings
 
 BEHIND: Final = 2 * MINUTE
 """The lag from which a relay counts as behind. One that runs commits every few seconds."""
-
-_NO_RELAY: Final = {Code.GROUP_AUTHORIZATION_FAILED, Code.GROUP_ID_NOT_FOUND, Code._UNSUPPORTED_FEATURE}  # noqa: SLF001
 
 
 class RelayMark(msgspec.Struct, frozen=True):
@@ -118,7 +115,7 @@ class RelayWatch:
             self._client.poll(0)  # renews the token of OAUTHBEARER
             self.progress = read_relay_progress(self._client, self._settings, self._clock())
         except KafkaError:
-            self._client = None  # see `committed_offsets`
+            self._client = None  # connect anew, since the brokers may have restarted
         return self.progress
 
     def backlog(self) -> int:
@@ -141,7 +138,7 @@ def relay_dead_letter_topic(settings: Settings) -> str:
 
 def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> RelayProgress | None:
     """Return the progress; None if no relay has run, or this user may not see its group. Raises KafkaError."""
-    commits = [commit for commit in committed_offsets(client, relay_group(settings)) if commit.metadata]
+    commits = [commit for commit in committed_offsets(settings, relay_group(settings)) if commit.metadata]
     topics = offsets_of(client, {commit.topic for commit in commits}) if commits else {}
 
     sources = []
@@ -165,25 +162,8 @@ def count_relay_dead_letters(client: AdminClient, settings: Settings) -> int:
     topic = offsets_of(client, [name]).get(name)
     if topic is None:
         return 0
-    retried = {commit.partition: commit.offset for commit in committed_offsets(client, retry_group(settings))}
+    retried = {commit.partition: commit.offset for commit in committed_offsets(settings, retry_group(settings))}
     return sum(max(end - max(topic.first[number], retried.get(number, 0)), 0) for number, end in topic.end.items())
-
-
-def committed_offsets(client: AdminClient, group: str) -> list[Any]:
-    """Return a group's offsets as confluent-kafka's `TopicPartition`.
-
-    Raises KafkaUnavailable. Use a new client after that: once the group's coordinator has restarted, this request of
-    librdkafka (2.16) can time out for good.
-    """
-    request = [ConsumerGroupTopicPartitions(group)]
-    try:
-        answer = client.list_consumer_group_offsets(request, request_timeout=TIMEOUT_S)[group].result()
-    except KafkaException as error:
-        if error.args[0].code() in _NO_RELAY:
-            return []
-        problem = f"cannot read the offsets of the group {group}: {error.args[0].str()}"
-        raise KafkaUnavailable(f"{problem}; see whether the brokers are up") from None
-    return [commit for commit in answer.topic_partitions if commit.offset >= 0]
 
 
 def read_mark(metadata: str | None) -> RelayMark:
