@@ -4,23 +4,14 @@ To a consumer a topic looks the same after it was recreated or truncated, lost u
 partitions. Reading on would silently lose or duplicate records, so each of these is an error that says what to do.
 """
 
-import asyncio
-import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Final
 
-from aiokafka.admin import AIOKafkaAdminClient
-from aiokafka.errors import KafkaError
-from aiokafka.structs import TopicPartition
-
-from contracts.errors import KafkaUnavailable, OffsetsLost, TopicsUnfit, WrongLake
+from contracts.errors import OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
-from pipeline.read.connection import connection, tls_failure
+from pipeline.read.group_offsets import committed_offsets, offsets_of_groups
 from pipeline.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
-
-GROUP_TIMEOUT_S: Final = 30.0
-"""The group's coordinator may have to load first, which takes seconds on a cluster that has just started."""
 
 _WAY_OUT: Final = "continue this lake with: evidence topics adopt"
 _LAKE: Final = "evidence-lake="
@@ -111,8 +102,8 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
     Passes if the brokers do not store commit metadata. Raises KafkaUnavailable if none answers. Runs an event loop of
     its own.
     """
-    asked = [TopicPartition(topic, p) for topic in settings.topics for p in range(partitions)]
-    marks = asyncio.run(_commit_metadata(settings, [settings.group], asked))[settings.group].values()
+    commits = committed_offsets(settings, settings.group, dict.fromkeys(settings.topics, partitions))
+    marks = {commit.metadata for commit in commits}
     others = {mark.removeprefix(_LAKE) for mark in marks if mark.startswith(_LAKE)} - {lake_id}
     if others:
         raise WrongLake(
@@ -126,50 +117,7 @@ def committed_topics(settings: Settings, groups: Iterable[str], partitions: Mapp
 
     `partitions` has the partition count of each topic of interest. Runs an event loop of its own.
     """
-    asked = [TopicPartition(topic, number) for topic, count in partitions.items() for number in range(count)]
     return {
-        group: {place.topic for place, mark in marks.items() if not mark.startswith(_LAKE)}
-        for group, marks in asyncio.run(_commit_metadata(settings, groups, asked)).items()
+        group: {commit.topic for commit in commits if not commit.metadata.startswith(_LAKE)}
+        for group, commits in offsets_of_groups(settings, groups, partitions).items()
     }
-
-
-async def _commit_metadata(
-    settings: Settings, groups: Iterable[str], partitions: Sequence[TopicPartition]
-) -> dict[str, dict[TopicPartition, str]]:
-    """Return by group the metadata of its commits in the partitions."""
-    # Not by librdkafka (2.16): it reads metadata beyond their end, and its admin client crashes the process while the
-    # coordinator is loading.
-    client = AIOKafkaAdminClient(**connection(settings))
-    group = settings.group
-    metadata = {}
-    try:
-        await client.start()
-        for group in groups:
-            metadata[group] = await _metadata_of_group(client, group, partitions)
-    except KafkaError as error:
-        raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
-            f"cannot read the offsets of group {group}: {error}; see whether the brokers are up, and whether "
-            "they allow to describe the group"
-        ) from None
-    finally:
-        await client.close()
-    return metadata
-
-
-async def _metadata_of_group(
-    client: AIOKafkaAdminClient, group: str, partitions: Sequence[TopicPartition]
-) -> dict[TopicPartition, str]:
-    deadline = time.monotonic() + GROUP_TIMEOUT_S
-    while True:
-        try:
-            offsets = await client.list_consumer_group_offsets(group, partitions=partitions)
-            if len(offsets) == len(partitions):
-                return {place: commit.metadata or "" for place, commit in offsets.items() if commit.offset >= 0}
-            why = "its coordinator is loading"  # the answer then has no partitions
-        except KafkaError as error:
-            if not error.retriable:
-                raise
-            why = str(error)
-        if time.monotonic() >= deadline:
-            raise KafkaUnavailable(f"cannot read the offsets of group {group}: {why}; try again soon")
-        await asyncio.sleep(0.2)

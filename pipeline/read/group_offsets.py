@@ -1,10 +1,11 @@
-"""Reads the offsets that a consumer group has committed.
+"""Reads the offsets that consumer groups have committed.
 
-This uses aiokafka. The same request of librdkafka (2.16) can abort the process when the group's coordinator restarts.
+This uses aiokafka. librdkafka (2.16) reads metadata beyond their end, and its admin client can abort the process while
+a group's coordinator is loading.
 """
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from aiokafka import errors
@@ -12,16 +13,13 @@ from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.protocol.commit import OffsetFetchRequest
 
 from contracts.errors import KafkaUnavailable
-from pipeline.read.connection import connection
-from pipeline.read.topics import TIMEOUT_S
+from pipeline.read.connection import connection, tls_failure
 from pipeline.settings import Settings
 
-_NO_GROUP: Final = (errors.GroupAuthorizationFailedError, errors.GroupIdNotFound, errors.IncompatibleBrokerVersion)
-_NOT_READY: Final = (
-    errors.GroupCoordinatorNotAvailableError,
-    errors.GroupLoadInProgressError,
-    errors.NotCoordinatorForGroupError,
-)
+TIMEOUT_S: Final = 30.0
+"""For each group. Its coordinator may have to load first, which takes seconds on a cluster that has just started."""
+
+_PAUSE_S: Final = 0.2
 
 
 class Commit(NamedTuple):
@@ -33,36 +31,61 @@ class Commit(NamedTuple):
     metadata: str
 
 
-def committed_offsets(settings: Settings, group: str) -> list[Commit]:
-    """Return a group's offsets; none if this user may not see it. Raises KafkaUnavailable."""
-    with ThreadPoolExecutor(1) as thread:  # the caller's may have an event loop
-        try:
-            return thread.submit(asyncio.run, _read(settings, group)).result()
-        except _NO_GROUP:
-            return []
-        except (errors.KafkaError, OSError) as error:
-            problem = f"cannot read the offsets of the group {group}: {str(error) or 'timed out'}"
-            raise KafkaUnavailable(f"{problem}; see whether the brokers are up") from None
+def committed_offsets(settings: Settings, group: str, partitions: Mapping[str, int] | None = None) -> list[Commit]:
+    """Return a group's offsets, as `offsets_of_groups` does."""
+    return offsets_of_groups(settings, [group], partitions)[group]
 
 
-async def _read(settings: Settings, group: str) -> list[Commit]:
+def offsets_of_groups(
+    settings: Settings, groups: Iterable[str], partitions: Mapping[str, int] | None = None
+) -> dict[str, list[Commit]]:
+    """Return each group's offsets. Raises KafkaUnavailable. Runs an event loop of its own.
+
+    `partitions` has the partition count of each topic of interest. None asks for all topics, which the embedded broker
+    cannot answer.
+    """
+    asked = None if partitions is None else [(topic, [*range(count)]) for topic, count in partitions.items()]
+    return asyncio.run(_read(settings, [*groups], asked))
+
+
+async def _read(
+    settings: Settings, groups: list[str], asked: list[tuple[str, list[int]]] | None
+) -> dict[str, list[Commit]]:
     client = AIOKafkaAdminClient(**connection(settings))
+    commits: dict[str, list[Commit]] = {}
     try:
-        async with asyncio.timeout(TIMEOUT_S):
-            await client.start()
-            while True:
-                try:
-                    return await _ask(client, group)
-                except _NOT_READY:
-                    await asyncio.sleep(0.2)
+        await client.start()
+        for group in groups:
+            async with asyncio.timeout(TIMEOUT_S):
+                commits[group] = await _ask_until_ready(client, group, asked)
+    except (errors.KafkaError, OSError) as error:
+        raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
+            f"cannot read the offsets of group {groups[len(commits)]}: {str(error) or 'timed out'}; "
+            "see whether the brokers are up, and whether they allow to describe the group"
+        ) from None
     finally:
         await client.close()
+    return commits
 
 
-async def _ask(client: AIOKafkaAdminClient, group: str) -> list[Commit]:
+async def _ask_until_ready(
+    client: AIOKafkaAdminClient, group: str, asked: list[tuple[str, list[int]]] | None
+) -> list[Commit]:
+    while True:
+        try:
+            return await _ask(client, group, asked)
+        except errors.GroupIdNotFound:
+            return []
+        except errors.KafkaError as error:
+            if not error.retriable:
+                raise
+        await asyncio.sleep(_PAUSE_S)
+
+
+async def _ask(client: AIOKafkaAdminClient, group: str, asked: list[tuple[str, list[int]]] | None) -> list[Commit]:
     """Send the request ourselves: aiokafka's method takes an error of the whole group for a group without offsets."""
     coordinator = await client.find_coordinator(group)
-    answer = await client._send_request(OffsetFetchRequest(group, None), coordinator)  # noqa: SLF001
+    answer = await client._send_request(OffsetFetchRequest(group, asked), coordinator)  # noqa: SLF001
     rows = [(topic, *row) for topic, partitions in answer.topics for row in partitions]
     if code := answer.error_code or next((row[-1] for row in rows if row[-1]), 0):
         raise errors.for_code(code)

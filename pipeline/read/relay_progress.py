@@ -17,7 +17,7 @@ from contracts.durations import MINUTE
 from contracts.errors import KafkaError
 from contracts.records import TopicOffsets
 from pipeline.read.group_offsets import committed_offsets
-from pipeline.read.topics import await_brokers, offsets_of
+from pipeline.read.topics import await_brokers, is_visible, offsets_of
 from pipeline.settings import Settings
 
 BEHIND: Final = 2 * MINUTE
@@ -137,7 +137,10 @@ def relay_dead_letter_topic(settings: Settings) -> str:
 
 
 def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> RelayProgress | None:
-    """Return the progress; None if no relay has run, or this user may not see its group. Raises KafkaError."""
+    """Return the progress; None if no relay has run, or this user may not see its topic. Raises KafkaError."""
+    if not is_visible(client, relay_dead_letter_topic(settings)):  # each relay creates it before it reads
+        return None
+
     commits = [commit for commit in committed_offsets(settings, relay_group(settings)) if commit.metadata]
     topics = offsets_of(client, {commit.topic for commit in commits}) if commits else {}
 

@@ -205,6 +205,16 @@ def offsets_of(client: AdminClient, names: Collection[str]) -> dict[str, TopicOf
     return _retried(lambda: _read_states(client, names))
 
 
+def is_visible(client: AdminClient, name: str) -> bool:
+    """Return whether a topic exists and this user may describe it. Raises KafkaUnavailable if no broker answers."""
+    try:
+        return bool(_retried(lambda: _describe(client, [name])))
+    except KafkaUnavailable:
+        raise
+    except KafkaError:
+        return False
+
+
 def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
     """Return the offset of the first record since a time (µs), by topic and partition.
 

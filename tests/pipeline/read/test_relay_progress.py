@@ -7,6 +7,7 @@ from contracts.errors import KafkaUnavailable
 from contracts.records import TopicOffsets
 from pipeline.read import relay_progress
 from pipeline.read.relay_progress import RelayLimit, RelayProgress, RelayWatch, SourceProgress
+from pipeline.read.topics import await_brokers
 from pipeline.settings import Settings
 
 
@@ -65,3 +66,9 @@ def test_a_worker_sees_progress_again_after_the_broker_was_away(monkeypatch):
     watch = RelayWatch(Settings(), count(1).__next__)
     clients[0].is_lost = True
     assert [watch.refresh().through for _ in range(2)] == [1, 3]
+
+
+def test_without_a_relay_no_offsets_are_asked_for(embedded, settings_for):
+    """The embedded broker garbles its answer to that request."""
+    settings = settings_for(embedded)
+    assert relay_progress.read_relay_progress(await_brokers(settings.librdkafka()), settings, 0) is None
