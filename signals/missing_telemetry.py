@@ -17,21 +17,16 @@ from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watc
 from signals.signal import Signal
 from signals.windows import STEP, Floats, Sightings, together, without_outliers
 from sinks.formats.arrays import Booleans, Integers, times
+from sinks.population.silences import SURELY_SOME, has_stopped, is_next_to_none
 
 TELEMETRY: Final = ("exposure", "outcome")
 """The kinds of events that keep coming while a flag is in use."""
-
-EXPECTED: Final = 20
-"""Units in each of the spans before: with fewer, there may be none by chance. A unit may have any number of events."""
 
 _SPANS: Final = 3
 """How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""
 
 _SEEN: Final = _SPANS + 2
 """Spans up to the end of a window on which its silence depends."""
-
-_STRAYS: Final = 0.01
-"""Share of the usual events that counts as none: some outcomes name another variation by mistake."""
 
 _BACK: Final = 0.05
 """Share of the usual events from which on silence is over. It may have begun at noon, and end at night."""
@@ -110,10 +105,10 @@ class MissingTelemetry(Detector[TelemetryRule]):
             if len(arrived) and np.ptp(arrived.time) >= span:
                 count = len(np.unique(arrived.time // span * HASHES + arrived.unit))  # each once in each span
                 usual = min(usual, count * span / np.ptp(arrived.time))
-        if usual < EXPECTED and units >= LEAST_UNITS:
-            longer = math.ceil(2 * EXPECTED / usual * span / MINUTE)  # twice as many, as traffic varies
+        if not has_stopped(usual) and units >= LEAST_UNITS:
+            longer = math.ceil(2 * SURELY_SOME / usual * span / MINUTE)  # twice as many, as traffic varies
             yield (
-                f"{self.name} needs {EXPECTED} units in {span / MINUTE:g} minutes, there are about {usual:.0f}; "
+                f"{self.name} needs {SURELY_SOME} units in {span / MINUTE:g} minutes, there are about {usual:.0f}; "
                 f"with for: {longer}m there would be enough"
             )
 
@@ -141,7 +136,8 @@ class MissingTelemetry(Detector[TelemetryRule]):
 
     def scale(self) -> Scale:
         allowed = self.rule.for_
-        return Scale("Minutes without exposures or outcomes", "minutes", allowed / MINUTE, allowed, EXPECTED, _BOUNDS)
+        title = "Minutes without exposures or outcomes"
+        return Scale(title, "minutes", allowed / MINUTE, allowed, SURELY_SOME, _BOUNDS)
 
     def query(self, signal: Signal) -> str:
         return _QUERY.format(events=events_of(signal, "kind <> 'guardrail'", before=self.rule.for_))
@@ -172,7 +168,7 @@ def silences(events: Integers, units: Integers, length: int) -> Iterator[Silence
     end = np.arange(_SEEN * length - 1, events.shape[-1])  # of each window: its last step
     whole = events.sum(axis=1)
     comes = [
-        _sums(kind, end, -(-length // 2)) > _STRAYS / _SPANS * _sums(kind, end - length, _SPANS * length)
+        ~is_next_to_none(_sums(kind, end, -(-length // 2)), _sums(kind, end - length, _SPANS * length) / _SPANS)
         for kind in whole
     ]
     parts = ((place, events[:, place], units[:, place]) for place in range(events.shape[1]))
@@ -182,11 +178,11 @@ def silences(events: Integers, units: Integers, length: int) -> Iterator[Silence
         for place, name in enumerate(("exposures", "outcomes")):
             came, usual = _sums(kinds[place], end, length), _usual(kinds[place], end - length, length)
             last = np.maximum.accumulate(np.where(kinds[place] > 0, np.arange(len(kinds[place])), 0))[end]
-            last = np.where(came <= _STRAYS * usual, np.minimum(last, end - length), last)
-            before = _usual(units_of[place], last, length)
+            last = np.where(is_next_to_none(came, usual), np.minimum(last, end - length), last)
+            before = _usual(units_of[place], last, length)  # units, since one may have any number of events
             is_elsewhere = _unassigned(kinds[0], whole[0], last, end, length) & (variation is not None)
             is_unassigned |= is_elsewhere & (place == 0)
-            is_silent = (before >= EXPECTED) & ~is_elsewhere & (variation is None or comes[place])
+            is_silent = has_stopped(before) & ~is_elsewhere & (variation is None or comes[place])
             numbers["minutes"] = np.maximum(numbers["minutes"], is_silent * (end - last) * STEP / MINUTE)
             numbers["units"] = np.maximum(numbers["units"], before)
             numbers |= {name: came.astype(float), f"usual_{name}": usual.astype(float)}
@@ -228,7 +224,7 @@ def _missing(numbers: Mapping[str, float]) -> list[str]:
     return [
         name
         for name in ("exposures", "outcomes")
-        if numbers.get(name, 0) <= _STRAYS * numbers.get(f"usual_{name}", 0) > 0
+        if (usual := numbers.get(f"usual_{name}", 0)) and is_next_to_none(numbers.get(name, 0), usual)
     ]
 
 

@@ -10,6 +10,7 @@ import numpy as np
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.windows import STEP, Floats, Sightings, by_unit, counted, units_seen
 from sinks.formats.arrays import Booleans, Integers
+from sinks.population.silences import has_stopped
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 """The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""
@@ -23,11 +24,11 @@ REACH: Final = _PAUSES[-1] + _BASELINE + STEP
 _SWITCHED_OFF: Final = 3 * MINUTE
 """The length of a pause that counts although no other variation has units either."""
 
-_EXPECTED: Final = 14
-"""If this many units are expected, the chance of none is below one in a million."""
+_HARM: Final = 6
+"""Harm makes it likely that a variation's units are moved to others, so it is as much evidence as 6 missing units.
 
-_STRAYS: Final = 0.02
-"""The share of the expected units that may still come from services with a cached flag."""
+Without it, a short rollback would have to last 40% longer to be noticed.
+"""
 
 _RESTARTED: Final = 3
 """Units after a pause that show a restart."""
@@ -48,7 +49,7 @@ def is_abandoned(seen: Sightings, variation: int, times: Integers) -> Booleans:
         return np.searchsorted(events, times) - np.searchsorted(events, times - length)
 
     expected = count(own, DAY) / np.maximum(count(every, DAY), 1) * count(every, HOUR)
-    is_missed: Booleans = (count(own, HOUR) == 0) & (expected >= _EXPECTED)
+    is_missed: Booleans = (count(own, HOUR) == 0) & has_stopped(expected + _HARM)
     return is_missed | np.equal(count(own, DAY), 0)
 
 
@@ -73,7 +74,7 @@ def _is_reassigned(seen: Sightings, variation: int, windows: Integers) -> Boolea
         during = _count_units(seen, variation, pause, windows)
         share = before[variation] / np.maximum(before.sum(axis=0), 1)
         expected = np.minimum(share * during.sum(axis=0), before[variation])
-        is_reassigned |= (expected >= _EXPECTED) & (during[variation] <= _STRAYS * expected)
+        is_reassigned |= has_stopped(expected + _HARM, during[variation])
     return is_reassigned
 
 
@@ -83,7 +84,7 @@ def _is_switched_off(seen: Sightings, variation: int, windows: Integers) -> Bool
     least = np.min([_count_units(seen, variation, MINUTE, ends)[variation] for ends in minutes], axis=0)
     expected = least * _SWITCHED_OFF / MINUTE
     during = _count_units(seen, variation, _SWITCHED_OFF, windows)[variation]
-    return (expected >= 2 * _EXPECTED) & (during <= _STRAYS * expected)  # type: ignore[no-any-return]
+    return has_stopped(expected, during)
 
 
 def _count_units(seen: Sightings, variation: int, length: int, windows: Integers) -> Floats:

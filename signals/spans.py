@@ -15,6 +15,7 @@ from contracts.durations import HOUR, MINUTE
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, counted, surprise, units_seen
 from sinks.formats.arrays import Booleans, Integers
+from sinks.population.silences import has_stopped
 
 _SURPRISE: Final = 6.0
 """A rate is not chance if so many affected units, or more, have a probability of 10 to the power of -6."""
@@ -39,12 +40,6 @@ _SURELY: Final = 2.0
 
 _LONG: Final = HOUR
 """µs without any unit after which nobody is assigned to a variation, however few came before."""
-
-_EXPECTED: Final = 20
-"""Units that would have come if the variation were still assigned: with fewer, there may be none by chance."""
-
-_GONE: Final = 0.02
-"""Share of these that may still come after a rollback, from services that have the old flag."""
 
 _RARE: Final = 10
 """Values above so many times the bound are rare: a short span has none or too many by chance, so that of all counts."""
@@ -156,7 +151,7 @@ class Rates:
         is_over &= (recovery >= spans.needed + _SURELY)[:, variation]
         is_over &= (units > 0) & (self.windows - lengths >= signal.time)
         before = np.diff(units, axis=0) * lengths[:-1] / np.diff(lengths, axis=0)  # in the rest of the next longer span
-        is_over[:-1] |= (before >= _EXPECTED) & (units[:-1] <= _GONE * before)
+        is_over[:-1] |= has_stopped(before, units[:-1])
         is_over[-1] |= (units[-1] == 0) & (lengths[-1] >= _LONG)
         return np.any(is_over & self.is_judged[:, 0], axis=0)  # type: ignore[no-any-return]
 
