@@ -54,14 +54,14 @@ def main(name: str, evidence: str) -> None:
         for file in (target / "lake" / "releases").iterdir():  # names the machine and directory of the flag file
             release = json.loads(file.read_text())
             file.write_text(json.dumps(release | {"source": "worker:flags/route.yaml"}))
-        _run(variables, evidence, "readout", "route", "--save", str(target / "readout.json"), check=False)
+        _run(variables, evidence, "readout", "route", "--save", str(target / "readout.json"))
         _run(variables, evidence, "worker", "--stop-at-end", "--close-windows")
         (target / "expected.jsonl").write_text("\n".join(results(home / "lake" / "tables")) + "\n")
         (target / "letters.json").write_text(json.dumps(_letters(bootstrap), indent=1) + "\n")
 
 
-def _run(variables: dict[str, str], *command: str, check: bool = True) -> None:
-    subprocess.run(command, env=_environment(variables), check=check)
+def _run(variables: dict[str, str], *command: str) -> None:
+    subprocess.run(command, env=_environment(variables), check=True)
 
 
 def _compact(variables: dict[str, str], evidence: str, lake: Path) -> None:
