@@ -93,9 +93,7 @@ def fill(lake: Path, units: int, days: int, *, closes: bool) -> None:
         events = open_events(numbers, exposed, offsets)
         unsaved = freeze(events, before, offsets, int(exposed[-1]))
         is_last = first + A_PART >= units
-        writer.base = writer.checkpointer.checkpoint(
-            writer.base, unsaved, "everything" if closes and is_last else "due"
-        )
+        writer.commit(unsaved, "everything" if closes and is_last else "due")
 
 
 LAKES: Final[Mapping[str, Lake]] = {

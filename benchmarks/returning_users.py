@@ -72,7 +72,7 @@ def fill_with_users(lake: Path, users: int) -> None:
             events = _events(callers[part], times[part], offsets, rng)
             unsaved = freeze(events, before, offsets, int(times[part][-1]), CONTRACT)
             closes = part.stop >= len(callers)
-            writer.base = writer.checkpointer.checkpoint(writer.base, unsaved, "due" if closes else "nothing")
+            writer.commit(unsaved, "due" if closes else "nothing")
 
 
 def _events(users: Numbers, times: Numbers, offsets: dict[str, int], rng: np.random.Generator) -> pa.Table:

@@ -15,12 +15,17 @@ from pipeline.partition import Partition, PartitionOptions
 from pipeline.read.continuity import beginning
 from pipeline.read.fetch import FetchPart
 from pipeline.settings import Settings
+from pipeline.suppression import Suppression
 from pipeline.write.checkpoint import Checkpointer, Closes, first_manifest
 from pipeline.write.dead_letters import DeadLetters
 from pipeline.write.producer import OutgoingRecord
+from pipeline.write.unsaved import Unsaved
+from sinks.committing.archives import ranges, ranges_by_log
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
+from sinks.committing.manifest import Manifest
 from sinks.maintenance.takeover import take_over
+from sinks.maintenance.tombstones import Tombstones
 from sinks.storage import Storage
 
 NO_TOPIC: Final = TopicOffsets("local-import", 1, {0: 0}, {0: 0})
@@ -41,29 +46,33 @@ class LocalWorker:
     clock: Callable[[], int] = Clock().now
     new_id: Callable[[], str] = _new_id
     send: Callable[[OutgoingRecord], None] = lambda _: None
-    """Gets each dead letter."""
+    """Gets each dead letter, and each copy of a misplaced record."""
+    first: Manifest | None = None
+    """Names the partition and its topics, and is where it begins. By default, the lake has only one partition."""
+    decode_bytes: int = 0
+    """How many bytes of records may wait to be decoded."""
+    mono: int = 0
+    """The monotonic time in µs, by which topics become idle. It stands still unless the caller advances it."""
 
     def __post_init__(self) -> None:
-        settings = self.settings
-        release = version("evidence-pipeline")
-        lake_id = open_lake(self.storage, lambda: uuid4().hex)
-        topics = {str(kind): beginning(topic, NO_TOPIC, 0) for kind, topic in zip(KINDS, settings.topics, strict=True)}
-        newest = take_over(self.storage, 0, version=release, clock=self.clock, new_id=self.new_id)
-        self.manifest = newest or first_manifest(
-            partition=0, lake_id=lake_id, group=settings.group, version=release, topics=topics
-        )
+        storage, settings = self.storage, self.settings
+        first = self.first or self._only_partition()
+        release = first.pipeline_version
+        self.base = take_over(storage, first.partition, version=release, clock=self.clock, new_id=self.new_id) or first
+        """The newest manifest."""
 
         options = PartitionOptions(
-            dead_letters=DeadLetters(self.manifest.group, release),
-            partitions=1,
-            reroute=False,
+            dead_letters=DeadLetters(self.base.group, release),
+            partitions=first.topics["exposure"].partitions,
+            reroute=settings.reroute,
             out_of_orderness=settings.out_of_orderness,
             idle_timeout=settings.idle_timeout,
+            decode_bytes=self.decode_bytes,
         )
-        self.partition = Partition(self.manifest, options, self._decoder(ContractBook()), self.send)
-        self._checkpointer = Checkpointer(
-            self.storage,
-            ContractStore(self.storage),
+        self.partition = Partition(self.base, options, self._decoder(ContractBook()), self.send, self._suppression())
+        self.checkpointer = Checkpointer(
+            storage,
+            ContractStore(storage),
             send=self.send,
             flush=lambda: None,
             clock=self.clock,
@@ -74,24 +83,47 @@ class LocalWorker:
 
     @property
     def next_offsets(self) -> Mapping[Kind, int]:
-        return {kind: self.partition.next_offsets[self.manifest.topics[kind].name] for kind in KINDS}
+        return {kind: self.partition.next_offsets[self.base.topics[kind].name] for kind in KINDS}
 
     def use(self, book: ContractBook) -> None:
         """Read further records under these contracts."""
         self.partition.decoder = self._decoder(book)
 
-    def read(self, kind: Kind, records: Sequence[Record]) -> None:
-        """Buffer records, whose offsets continue from `next_offsets`."""
+    def read(self, kind: Kind, records: Sequence[Record], *, at_end: bool = False) -> None:
+        """Buffer records, whose offsets continue from `next_offsets`. `at_end` says that their topic has no more."""
         start = self.next_offsets[kind]
         end = start + len(records)
-        part = FetchPart(start, end, records, end, at_end=False)
-        self.partition.accept(self.manifest.topics[kind].name, part, self.clock(), 0)
+        part = FetchPart(start, end, records, end, at_end)
+        self.partition.accept(self.base.topics[kind].name, part, self.clock(), self.mono)
 
     def checkpoint(self, closes: Closes = "nothing") -> None:
         """Write what was read. A checkpoint that closes windows treats all topics as read to their ends."""
         if closes != "nothing":
-            self.partition.end(self.partition.next_offsets, 0)
-        self.manifest = self._checkpointer.checkpoint(self.manifest, self.partition.freeze(0), closes)
+            self.partition.end(self.partition.next_offsets, self.mono)
+        self.commit(self.freeze(), closes)
+
+    def freeze(self) -> Unsaved:
+        """Return what was read since the last call, for `commit`."""
+        return self.partition.freeze(self.mono)
+
+    def commit(self, unsaved: Unsaved, closes: Closes = "nothing") -> None:
+        """Make frozen records durable. After StorageUnavailable, call it again with the same arguments."""
+        self.base = self.checkpointer.checkpoint(self.base, unsaved, closes)
+
+    def _only_partition(self) -> Manifest:
+        names = zip(KINDS, self.settings.topics, strict=True)
+        return first_manifest(
+            partition=0,
+            lake_id=open_lake(self.storage, lambda: uuid4().hex),
+            group=self.settings.group,
+            version=version("evidence-pipeline"),
+            topics={kind: beginning(name, NO_TOPIC, 0) for kind, name in names},
+        )
+
+    def _suppression(self) -> Suppression:
+        mirrored = ranges_by_log(ranges(self.storage, self.base, "mirrored"))
+        tombstones = Tombstones(self.storage, self.base.lake_id)
+        return Suppression(tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
 
     def _decoder(self, book: ContractBook) -> Decoder:
         return Decoder(book, self.settings.max_value_bytes, self.settings.max_future)

@@ -1,10 +1,10 @@
-"""A partition without Kafka: logs in memory, the real partition, checkpoint and close over a storage in memory."""
+"""A partition without Kafka: logs in memory, and local workers that write them to a storage in memory."""
 
 import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from io import BytesIO
 from typing import Any, Final
 
@@ -15,18 +15,15 @@ from contracts.columns import KINDS, Kind
 from contracts.errors import StorageUnavailable
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
-from pipeline.decode.decoder import Decoder
+from operations.local_worker import LocalWorker
 from pipeline.join.close import MEMORY
-from pipeline.partition import Partition, PartitionOptions
-from pipeline.read.fetch import FetchPart
-from pipeline.write.checkpoint import Checkpointer, Closes, first_manifest
-from pipeline.write.dead_letters import DeadLetters
+from pipeline.settings import Settings
+from pipeline.write.checkpoint import Closes, first_manifest
 from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState
 from sinks.maintenance.compaction import Compactor
-from sinks.maintenance.takeover import take_over
 from sinks.storage import Storage
 from tests.memory_storage import MemoryStorage
 
@@ -34,9 +31,9 @@ __all__ = [
     "FLAG",
     "HOUR",
     "NOON",
+    "SETTINGS",
     "TOPICS",
     "Lab",
-    "Writer",
     "arrived",
     "contract",
     "exposure",
@@ -48,6 +45,7 @@ __all__ = [
 HOUR: Final = 3_600_000_000
 NOON: Final = 1_780_833_600_000_000  # 2026-06-07T12:00:00Z
 TOPICS: Final[dict[str, Kind]] = dict(zip(("exposures", "outcomes", "guardrails"), KINDS, strict=True))
+SETTINGS: Final = Settings(out_of_orderness="0s", idle_timeout="10000d", max_future="10000d")
 
 FLAG: Final = """\
 flag:
@@ -114,15 +112,6 @@ def _time(hour: float) -> str:
 
 
 @dataclass(slots=True)
-class Writer:
-    """The state of one worker for the partition; it is lost when the worker dies."""
-
-    partition: Partition
-    base: Manifest
-    checkpointer: Checkpointer
-
-
-@dataclass(slots=True)
 class Lab:
     """The logs, the storage and the sent records, shared by all writers."""
 
@@ -146,69 +135,44 @@ class Lab:
     def publish(self, topic: str, *values: bytes | None) -> None:
         self.logs[topic].extend(values)
 
-    def writer(self, storage: Storage | None = None, on_step: Callable[[str], None] = lambda _: None) -> Writer:
+    def writer(self, storage: Storage | None = None, on_step: Callable[[str], None] = lambda _: None) -> LocalWorker:
         """Recover the partition as a new worker does; `on_step` is called at each step of a checkpoint."""
         storage = storage or self.storage
-        contracts = ContractStore(storage)
-        checkpointer = Checkpointer(
-            storage,
-            contracts,
-            send=self.sent.append,
-            flush=lambda: None,
-            clock=self.clock,
-            new_id=self.new_id,
-            allowed_lateness=self.lateness,
-            memory=self.memory,
-            on_step=on_step,
-            on_close=self.published.append,
-        )
         for each in self.contracts:
-            contracts.keep(each)
-        base = take_over(storage, 0, version="1", clock=self.clock, new_id=self.new_id) or new_partition()
-        partition = Partition(
-            base,
-            PartitionOptions(
-                dead_letters=DeadLetters("evidence", "1"),
-                partitions=1,
-                reroute=True,
-                out_of_orderness=0,
-                idle_timeout=10**15,
-                decode_bytes=self.decode_bytes,
-            ),
-            Decoder(ContractBook(self.contracts), 1 << 20, 10**15),
-            self.sent.append,
+            ContractStore(storage).keep(each)
+        settings = SETTINGS.model_copy(update={"allowed_lateness": self.lateness, "memory_limit": self.memory})
+        writer = LocalWorker(
+            storage, settings, self.clock, self.new_id, self.sent.append, new_partition(), self.decode_bytes
         )
-        return Writer(partition, base, checkpointer)
+        writer.use(ContractBook(self.contracts))
+        writer.checkpointer = replace(writer.checkpointer, on_step=on_step, on_close=self.published.append)
+        return writer
 
-    def reader(self, on_step: Callable[[str], None] = lambda _: None) -> Writer:
+    def reader(self, on_step: Callable[[str], None] = lambda _: None) -> LocalWorker:
         """Return a new worker that has read everything."""
         writer = self.writer(on_step=on_step)
         self.read_all(writer)
         return writer
 
-    def read(self, writer: Writer, topic: str, most: int = 1_000, *, at_end: bool = False) -> None:
+    def read(self, writer: LocalWorker, topic: str, most: int = 1_000, *, at_end: bool = False) -> None:
         """Read up to `most` more records of a topic; `at_end` also reports the end of the topic, if it is reached."""
         start = writer.partition.next_offsets[topic]
         values = self.logs[topic][start : start + most]
         records = [arrived(start + place, value) for place, value in enumerate(values)]
-        following = start + len(values)
-        part = FetchPart(start, following, records, following, at_end=False)
-        assert writer.partition.accept(topic, part, self.now, 0)
-        if at_end and following == len(self.logs[topic]):
-            writer.partition.accept(topic, FetchPart(following, following, (), following, at_end=True), self.now, 0)
+        writer.read(TOPICS[topic], records, at_end=at_end and start + len(values) == len(self.logs[topic]))
 
-    def read_all(self, writer: Writer) -> None:
+    def read_all(self, writer: LocalWorker) -> None:
         for topic in TOPICS:
             self.read(writer, topic, at_end=True)
 
-    def checkpoint(self, writer: Writer, *, close: bool, everything: bool = False) -> Unsaved:
+    def checkpoint(self, writer: LocalWorker, *, close: bool, everything: bool = False) -> Unsaved:
         """Freeze and commit; try again once if the storage fails. After any other error the writer counts as dead."""
-        unsaved = writer.partition.freeze(0)
+        unsaved = writer.freeze()
         closes: Closes = "everything" if everything else "due" if close else "nothing"
         with suppress(StorageUnavailable):
-            writer.base = writer.checkpointer.checkpoint(writer.base, unsaved, closes)
+            writer.commit(unsaved, closes)
             return unsaved
-        writer.base = writer.checkpointer.checkpoint(writer.base, unsaved, closes)
+        writer.commit(unsaved, closes)
         return unsaved
 
     def compactor(
@@ -223,7 +187,7 @@ class Lab:
             on_step=on_step,
         )
 
-    def compact(self, writer: Writer, fewest: int = 2) -> int:
+    def compact(self, writer: LocalWorker, fewest: int = 2) -> int:
         """Compact the writer's partition until there is nothing left to merge; return how many files were replaced."""
         replaced = 0
         while (manifest := self.compactor(fewest=fewest).compact(writer.base)) is not None:

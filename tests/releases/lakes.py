@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import pyarrow.parquet as pq
 
-from pipeline.write.checkpoint import Checkpointer
-from pipeline.write.unsaved import Unsaved
-from sinks.committing.contract_store import ContractStore
+from operations.local_worker import LocalWorker
+from pipeline.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import Compactor
@@ -25,8 +24,6 @@ HERE: Final = Path(__file__).parent
 
 RELEASES: Final = sorted(path.parent.name for path in HERE.glob("*/expected.jsonl"))
 """The names of the releases with a lake here."""
-
-_HOUR: Final = 3_600_000_000
 
 
 @dataclass
@@ -61,19 +58,9 @@ class Release:
 
     def close_windows(self) -> None:
         """Close all windows, as a worker does at the end of its input."""
-        checkpointer = Checkpointer(
-            self.storage,
-            ContractStore(self.storage),
-            send=lambda _: None,
-            flush=lambda: None,
-            clock=lambda: self.now,
-            new_id=self._new_id,
-            allowed_lateness=_HOUR,
-        )
         for base in map(self.take_over, self.partitions):
-            next_offsets = {topic.name: topic.next_offset for topic in base.topics.values()}
-            unsaved = Unsaved(next_offsets, base.watermark)
-            checkpointer.checkpoint(base, unsaved, "everything")
+            worker = LocalWorker(self.storage, Settings(), lambda: self.now, self._new_id, first=base)
+            worker.checkpoint("everything")
 
     def compact(self) -> None:
         """Merge files until there is nothing to merge."""

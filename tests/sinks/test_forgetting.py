@@ -7,11 +7,12 @@ from contextlib import suppress
 
 import pytest
 
+from operations.local_worker import LocalWorker
 from sinks.committing.commit import recover
 from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
 from sinks.maintenance.rewriting import steps
 from tests.operations.audit.auditing import audited, busy_lab, newest
-from tests.pipeline.lab import Lab, Writer, exposure, outcome, unit_event
+from tests.pipeline.lab import Lab, exposure, outcome, unit_event
 from tests.sinks.compacting import Died, copy_lake, dying
 from tests.sinks.searching import files_with
 
@@ -93,7 +94,7 @@ def test_a_worker_continues_and_later_records_are_new(lab: Lab) -> None:
 
 
 def test_a_worker_may_commit_meanwhile(lab: Lab) -> None:
-    writer, committed = lab.writer(), list[Writer]()
+    writer, committed = lab.writer(), list[LocalWorker]()
 
     def commit(step: str) -> None:
         if step == "forget commit" and not committed:

@@ -14,11 +14,10 @@ from hypothesis import strategies as st
 from contracts.errors import Fenced
 from contracts.flags import ContractBook
 from operations.audit.audit import audit
-from pipeline.decode.decoder import Decoder
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from tests.operations.audit.auditing import audited, topics_of
-from tests.pipeline.lab import FLAG, HOUR, TOPICS, Lab, Writer, contract, exposure, outcome
+from tests.pipeline.lab import FLAG, HOUR, TOPICS, Lab, contract, exposure, outcome
 
 _STATES: Final = """\
   states:
@@ -55,7 +54,7 @@ class Story:
         self.hour = 0.0
         self.lab = Lab(contracts=CONTRACTS[:1])
         open_lake(self.lab.storage, lambda: "lake")
-        self.writer: Writer = self.lab.writer()
+        self.writer = self.lab.writer()
 
     def run(self) -> Lab:
         for _ in range(self.rng.randint(5, 40)):
@@ -96,7 +95,7 @@ class Story:
     def edit(self) -> None:
         self.lab.contracts = (self.rng.choice(CONTRACTS),)
         ContractStore(self.lab.storage).keep(self.lab.contracts[0])
-        self.writer.partition.decoder = Decoder(ContractBook(self.lab.contracts), 1 << 20, 10**15)
+        self.writer.use(ContractBook(self.lab.contracts))
 
     def restart(self) -> None:
         self.lab.contracts = (self.rng.choice(CONTRACTS),)

@@ -1,4 +1,4 @@
-"""A cluster in memory whose topics can change, with the real partitions, checkpoints and adoption over any storage."""
+"""A cluster in memory whose topics can change, with local workers and the real adoption over any storage."""
 
 import itertools
 import json
@@ -12,26 +12,20 @@ from contracts.records import Record, TopicOffsets
 from operations.audit.audit import audit
 from operations.audit.report import Report
 from operations.audit.topics import Topics
+from operations.local_worker import LocalWorker
 from operations.topics.adoption import Adoption
 from pipeline.backlog import Backlog
 from pipeline.decode.decoder import Decoder
 from pipeline.join.watermark import END_TTL
-from pipeline.partition import Partition, PartitionOptions
 from pipeline.read.continuity import beginning, check_continuity
-from pipeline.read.fetch import FetchPart
-from pipeline.suppression import Suppression
-from pipeline.write.checkpoint import Checkpointer, Closes, first_manifest
-from pipeline.write.dead_letters import DeadLetters
+from pipeline.write.checkpoint import Closes, first_manifest
 from pipeline.write.producer import OutgoingRecord
-from sinks.committing.archives import ranges, ranges_by_log
-from sinks.committing.commit import recover
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
-from sinks.maintenance.tombstones import Tombstones
 from sinks.storage import open_storage
 from sinks.views import connect
 from tests.memory_reader import MemoryReader
-from tests.pipeline.lab import HOUR, NOON, Writer, contract
+from tests.pipeline.lab import HOUR, NOON, SETTINGS, contract
 
 
 @dataclass(slots=True)
@@ -89,7 +83,6 @@ class World:
         self.cluster = Cluster.create(partitions)
         self.contract = contract()
         self.now = NOON
-        self._mono = 0
         self._ids = itertools.count(1)
         open_lake(self.storage, lambda: "lake")
 
@@ -120,58 +113,40 @@ class World:
             reader=self.cluster,
             names=self.cluster.names,
             topic_offsets=self.cluster.offsets,
-            decoder=self._decoder(),
+            decoder=Decoder(ContractBook([self.contract]), SETTINGS.max_value_bytes, SETTINGS.max_future),
             allowed_lateness=HOUR,
             clock=self.clock,
             new_id=self.new_id,
             on_step=on_step,
         )
 
-    def writer(self, number: int, storage=None) -> Writer:
+    def writer(self, number: int, storage=None) -> LocalWorker:
         """Take a partition over, as a worker does."""
         storage = storage or self.storage
         offsets = self.cluster.offsets()
         topics = {kind: beginning(name, offsets[name], number) for kind, name in self.cluster.names.items()}
-        base = recover(storage, number) or first_manifest(
-            partition=number, lake_id="lake", group="evidence", version="1", topics=topics
-        )
-        check_continuity(base, offsets, "lake")
+        first = first_manifest(partition=number, lake_id="lake", group="evidence", version="1", topics=topics)
+        writer = LocalWorker(storage, SETTINGS, self.clock, self.new_id, self.cluster.send, first)
+        check_continuity(writer.base, offsets, "lake")
 
-        mirrored = {log.topic: each for log, each in ranges_by_log(ranges(storage, base, "mirrored")).items()}
-        options = PartitionOptions(
-            DeadLetters("evidence", "1"), self.cluster.partitions, reroute=True, out_of_orderness=0, idle_timeout=10**15
-        )
-        suppression = Suppression(Tombstones(storage, "lake"), mirrored)
-        contracts = ContractStore(storage)
-        contracts.keep(self.contract)
-        checkpointer = Checkpointer(
-            storage,
-            contracts,
-            send=self.cluster.send,
-            flush=lambda: None,
-            clock=self.clock,
-            new_id=self.new_id,
-            allowed_lateness=HOUR,
-        )
-        return Writer(Partition(base, options, self._decoder(), self.cluster.send, suppression), base, checkpointer)
+        ContractStore(storage).keep(self.contract)
+        writer.use(ContractBook([self.contract]))
+        return writer
 
-    def step(self, writer: Writer, closes: Closes = "due", most: int = 10**6) -> None:
+    def step(self, writer: LocalWorker, closes: Closes = "due", most: int = 10**6) -> None:
         """Read up to `most` records of each topic, and commit."""
         partition = writer.partition
-        self._mono += 2 * END_TTL
-        for name, start in [*partition.next_offsets.items()]:
-            log = self.cluster.logs[name][partition.number]
-            end = min(start + most, len(log))
-            partition.accept(
-                name, FetchPart(start, end, log[start:end], len(log), end == len(log)), self.now, self._mono
-            )
+        writer.mono += 2 * END_TTL
+        for kind, start in writer.next_offsets.items():
+            log = self.cluster.logs[writer.base.topics[kind].name][partition.number]
+            writer.read(kind, log[start : start + most], at_end=start + most >= len(log))
 
         backlog = Backlog(self.storage, self.cluster.offsets)
         if writer.base.awaits_backlog:
             backlog.refresh()
         if not backlog.allows_close(writer.base, partition.next_offsets):
             closes = "nothing"
-        writer.base = writer.checkpointer.checkpoint(writer.base, partition.freeze(self._mono), closes)
+        writer.commit(writer.freeze(), closes)
 
     def work(self, closes: Closes = "due") -> None:
         """Read all partitions to their end, copies included."""
@@ -193,9 +168,6 @@ class World:
         report = self.audit()
         assert report.clean, "\n".join(report.lines())
         assert self.query("FROM account WHERE unaccounted <> 0", "SELECT getvariable('unaccounted')") == [[], [(0,)]]
-
-    def _decoder(self) -> Decoder:
-        return Decoder(ContractBook([self.contract]), 1 << 20, 10**15)
 
 
 class Killed(BaseException):

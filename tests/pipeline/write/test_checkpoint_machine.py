@@ -9,7 +9,7 @@ depend on the events alone.
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
@@ -17,8 +17,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from contracts.errors import Fenced
 from sinks.storage import Storage
-from tests.pipeline.lab import TOPICS, Lab, Writer, exposure, outcome, unit_event
+from tests.pipeline.lab import TOPICS, Lab, exposure, outcome, unit_event
 from tests.sinks.compacting import assert_published
+
+if TYPE_CHECKING:
+    from operations.local_worker import LocalWorker
 
 UNITS = st.sampled_from(["u1", "u2", "u3"])
 VARIATIONS = st.sampled_from(["control", "candidate"])
@@ -68,7 +71,7 @@ class Checkpoints(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.lab = Lab()
-        self.writers: dict[str, Writer] = {}
+        self.writers: dict[str, LocalWorker] = {}
         self.storages: dict[str, CrashingStorage] = {}
         self.pending: list[Callable[[], object]] = []
         self.hour = 0.0
