@@ -52,10 +52,9 @@ def read_calls(connection: duckdb.DuckDBPyConnection, contract: Contract) -> duc
 
     return connection.sql(f"""
         SELECT {", ".join(selected)}
-        FROM flag_records
-        LEFT JOIN (SELECT unit_id, copy, {", ".join(totals)} FROM call_outcomes GROUP BY ALL) USING (unit_id, copy)
+        FROM flag_exposures
+        LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
         LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version)
-        WHERE kind = 'exposure'
         ORDER BY called_at, unit_id
     """)
 

@@ -1,50 +1,68 @@
--- A row is an exposure or outcome of the flag, once, however late it came.
-CREATE OR REPLACE TEMP TABLE flag_records AS
+-- Lists and texts make sorts and joins slow, so these work on row numbers and times.
+{% for kind, columns in (
+    ("exposure", "attributes, model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, trace_id, contract_version"),
+    ("outcome", 'event, "values"'),
+) %}
+-- A row is an {{ kind }} of the flag, however late it came.
+CREATE OR REPLACE TEMP TABLE flag_{{ kind }}s AS
+SELECT unit_id, variation, event_time, event_id, copy, window_start, {{ columns }}
 FROM source.records
-SELECT
-    unit_id, variation, kind, event, event_time, event_id, copy, "values", attributes, model_route, prompt_version,
-    retrieval_profile, fallback_used, failed, cancelled, trace_id, contract_version
-WHERE flag_key = {{ flag_key | literal }} AND kind IN ('exposure', 'outcome')
-QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY window_start NULLS LAST, event_time) = 1;
+WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}';
 
--- A row is an outcome, with the `copy` of the exposure that it belongs to.
-CREATE OR REPLACE TEMP TABLE call_outcomes AS
-WITH calls AS (
-    -- A row is a call. Outcomes may precede the first one of a unit a little, as in the join.
-    SELECT
-        unit_id, variation, event_time, event_id, copy,
-        if(
-            event_time = min(event_time) OVER (PARTITION BY unit_id, variation),
-            event_time - to_microseconds({{ EARLINESS }}),
-            event_time
-        ) AS since
-    FROM flag_records
-    WHERE kind = 'exposure'
+-- Of an event's copies, the first one stays.
+DELETE FROM flag_{{ kind }}s WHERE rowid IN (
+    SELECT rowid
+    FROM flag_{{ kind }}s
+    WHERE copy IN (SELECT copy FROM flag_{{ kind }}s GROUP BY copy HAVING count(*) > 1)
+    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY window_start NULLS LAST, event_time) > 1
+);
+{% endfor %}
+
+-- A row is a time from which a unit's outcomes belong to a call, the `rowid` of its exposure.
+CREATE OR REPLACE TEMP TABLE call_starts AS
+WITH starts AS (
+    -- Of simultaneous calls, it is always the same one.
+    SELECT unit_id, variation, event_time AS called_at, arg_max(rowid, copy) AS call FROM flag_exposures GROUP BY ALL
 ),
-starts AS (
-    -- A row is a time from which a unit's outcomes belong to a call. Of simultaneous calls, it is always the same one.
-    SELECT unit_id, variation, since, max(event_time) AS called_at, max(copy) AS call FROM calls GROUP BY ALL
-),
-without_flag AS (
-    -- A row is an outcome that names only its unit, and that a metric of the flag reads.
+firsts AS (
+    SELECT unit_id, variation, min(event_time) AS first_at FROM flag_exposures GROUP BY ALL
+)
+-- Outcomes may precede the first call of a unit a little, as in the join.
+SELECT starts.*, if(called_at = first_at, called_at - to_microseconds({{ EARLINESS }}), called_at) AS since
+FROM starts JOIN firsts USING (unit_id, variation);
+
+-- Outcomes that name only their unit count if a metric of the flag reads them, for the variation of the call before.
+INSERT INTO flag_outcomes BY NAME
+WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
     FROM unit_events
     WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event)
     QUALIFY row_number() OVER (PARTITION BY unit_id, {{ UNIT_EVENT_KEY }} ORDER BY record_time, "offset") = 1
-),
-outcomes AS (
-    -- A row is an outcome, with the call whose ID it has. The client appends `.call` to that ID.
-    SELECT outcome.unit_id, outcome.variation, outcome.event, outcome.event_time, outcome."values", calls.copy AS named_call
-    FROM flag_records AS outcome
-    LEFT JOIN calls ON calls.unit_id = outcome.unit_id AND calls.event_id = regexp_replace(outcome.event_id, '\.call$', '')
-    WHERE outcome.kind = 'outcome'
-    UNION ALL BY NAME
-    SELECT without_flag.*, starts.variation
-    FROM without_flag
-    ASOF JOIN starts ON starts.unit_id = without_flag.unit_id AND starts.since <= without_flag.event_time
 )
-SELECT outcomes.unit_id, coalesce(named_call, starts.call) AS copy, event, "values"
-FROM outcomes
-ASOF LEFT JOIN starts
-    ON starts.unit_id = outcomes.unit_id AND starts.variation = outcomes.variation AND starts.since <= outcomes.event_time
-WHERE named_call IS NOT NULL OR outcomes.event_time < starts.called_at + to_microseconds({{ window_us }});
+SELECT without_flag.*, call_starts.variation
+FROM without_flag
+ASOF JOIN call_starts ON call_starts.unit_id = without_flag.unit_id AND call_starts.since <= without_flag.event_time;
+
+-- A row is the `rowid` of an outcome, with that of its call.
+CREATE OR REPLACE TEMP TABLE call_of_outcome AS
+WITH named AS (
+    -- A row is an outcome that has the ID of a call. The client appends `.call` to that ID.
+    SELECT outcome.rowid AS outcome, exposure.rowid AS call
+    FROM flag_outcomes AS outcome
+    JOIN flag_exposures AS exposure
+        ON exposure.unit_id = outcome.unit_id AND exposure.event_id = regexp_replace(outcome.event_id, '\.call$', '')
+),
+unnamed AS (
+    SELECT rowid AS outcome, unit_id, variation, event_time FROM flag_outcomes WHERE rowid NOT IN (SELECT outcome FROM named)
+)
+FROM named
+UNION ALL
+SELECT outcome, call
+FROM unnamed
+ASOF JOIN call_starts AS starts
+    ON starts.unit_id = unnamed.unit_id AND starts.variation = unnamed.variation AND starts.since <= unnamed.event_time
+WHERE event_time < called_at + to_microseconds({{ window_us }});
+
+-- A row is an outcome, with its call.
+CREATE OR REPLACE TEMP VIEW call_outcomes AS
+SELECT call, event, "values" FROM flag_outcomes JOIN call_of_outcome ON outcome = flag_outcomes.rowid;
