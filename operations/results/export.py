@@ -43,6 +43,8 @@ class Destination:
         self.place = _resolved(place)
         if f"{self.place}/".startswith(f"{_resolved(lake)}/"):
             raise SettingsError(f"--to {place} is inside the lake; name a place beside it")
+        if not is_bucket(place) and Path(self.place).is_file():
+            raise SettingsError(f"--to {place} is a file; name a directory")
         try:
             self.storage: Storage = open_storage(self.place)
         except SettingsError as error:

@@ -15,11 +15,13 @@ from evidence_pipeline import open_lake
 from operations.forgetting import copies_outside
 from operations.results.export import Destination, export_flag
 from pipeline.settings import Settings
+from signals.store import SignalStore
 from sinks.committing.lineage import open_lake as begin_lake
 from sinks.storage import LocalStorage, open_storage
 from tests.commands import run, running
 from tests.pipeline.lab import Lab
 from tests.readout.lakes import BEGIN, joined
+from tests.signals.test_signal import SIGNAL
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -144,6 +146,12 @@ def test_the_lake_is_no_destination(lake):
         Destination(f"{lake}/../lake/results", str(lake))
 
 
+def test_a_file_is_no_destination(lake, tmp_path):
+    (tmp_path / "units.parquet").touch()
+    with pytest.raises(SettingsError, match="is a file; name a directory"):
+        Destination(str(tmp_path / "units.parquet"), str(lake))
+
+
 def test_the_export_repeats_until_it_is_stopped_and_forget_lists_it(lake, tmp_path):
     to, log = tmp_path / "my results", tmp_path / "log"
     arguments = ("export", "results", "--to", str(to), "--every", "100ms", "--json")
@@ -166,3 +174,36 @@ def test_the_export_repeats_until_it_is_stopped_and_forget_lists_it(lake, tmp_pa
 def test_a_wrong_option_writes_nothing(lake, tmp_path, options, code, said):
     done = run({"EVIDENCE_LAKE": str(lake)}, "export", "results", "--to", str(tmp_path / "results"), *options)
     assert (done.returncode, said in done.stderr, [*tmp_path.iterdir()]) == (code, True, [])
+
+
+def test_a_flag_that_cannot_be_read_keeps_its_files_and_stops_no_other(tmp_path):
+    lab = lab_with([call(0, "b"), call(0, "b", flagKey="other")], [event(1, "done", cost=1)])
+    lab.contracts += (load_contract(FLAG.replace("route", "other"), "other.yaml"),)
+    lake = joined(tmp_path / "lake", lab)
+    SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": "other"}))
+    [stored] = (lake / "signals").glob("*.json")
+    stored.write_text("damaged")
+    earlier = tmp_path / "results" / "other" / "units.parquet"
+    earlier.parent.mkdir(parents=True)
+    earlier.write_text("earlier")
+
+    done = run({"EVIDENCE_LAKE": str(lake)}, "export", "results", "--to", str(tmp_path / "results"))
+    assert done.returncode == 4
+    assert done.stderr.startswith("evidence: other is not exported, and keeps any earlier files: ")
+    assert stored.name in done.stderr
+    assert ([*earlier.parent.iterdir()], earlier.read_text()) == ([earlier], "earlier")
+    assert done.stdout == f"{tmp_path}/results/route  units: 1, calls: 1, metrics: 1\n"
+
+
+def test_a_repeated_export_survives_a_lake_that_is_away(tmp_path):
+    lake, log = joined(tmp_path / "lake", lab_with([call(0, "b")], [])), tmp_path / "log"
+    arguments = ("export", "results", "--to", str(tmp_path / "results"), "--every", "100ms")
+    with running({"EVIDENCE_LAKE": str(lake)}, *arguments, log=log) as process:
+        until(lambda: "calls: 1" in log.read_text())
+        away = lake.rename(tmp_path / "away")
+        until(lambda: "; the next export is in 100ms" in log.read_text())
+        away.rename(lake)
+        until(lambda: "calls: 1" in log.read_text().rpartition("; the next export")[2])
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(60) == 0
+    assert "Traceback" not in log.read_text()
