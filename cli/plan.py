@@ -157,8 +157,6 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
 
 def _amount(metric: "PlannedMetric", change: float | None) -> str:
     """Return a change in points or per cent, or else in the metric's own unit."""
-    if change is None:
-        return "–"
     if metric.change.is_relative:
-        return f"{change * 100:.3g}%"
-    return f"{change * 100:.3g} points" if metric.kind == "proportion" else f"{change:.3g}"
+        return amount(change, "relative")
+    return amount(change, "points" if metric.kind == "proportion" else metric.kind)

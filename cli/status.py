@@ -17,7 +17,8 @@ from rich.text import Text
 
 from cli.console import Exit, JsonOption, print_table, say
 from contracts.errors import SettingsError
-from contracts.text import elapsed, safe, shortened
+from contracts.figures import duration
+from contracts.text import safe, shortened
 from contracts.times import format_time
 from operations.status import Status, look
 from pipeline.clock import Clock
@@ -102,7 +103,7 @@ def _harm(status: Status) -> Iterator[RenderableType]:
         title = ("✗ Harm continues  ", "bold red") if is_severe else ("! Telemetry is missing  ", "bold yellow")
         yield Text.assemble(title, safe(each.flag))
         yield Text(safe(each.summary))
-        yield Text.assemble(_fix(f"evidence signals {each.signal[:8]}"), f", for {elapsed(status.now - each.since)}\n")
+        yield Text.assemble(_fix(f"evidence signals {each.signal[:8]}"), f", for {duration(status.now - each.since)}\n")
     if len(status.harm) > _MOST_HARM:
         yield Text.assemble(f"{len(status.harm) - _MOST_HARM} more", _fix("evidence signals"), "\n")
 
@@ -125,7 +126,7 @@ def _evaluated(status: Status, rules: Rules) -> str:
             flags.setdefault(progress.evaluated_through or 0, []).append(progress.flag)
     lines = []
     for through, names in sorted(flags.items()):
-        when = f"evaluated up to {elapsed(status.now - through)} ago" if through else "not evaluated yet"
+        when = f"evaluated up to {duration(status.now - through)} ago" if through else "not evaluated yet"
         lines.append(f"{when}: {_name_flags(names)}")
     return "\n".join(lines)
 
@@ -168,7 +169,7 @@ def _progress(status: Status) -> Table:
     rows = {
         "waiting": ", ".join(f"{count:,} {safe(topic)}" for topic, count in waiting.items()),
         "relay": _relayed(status),
-        "last checkpoint": "" if committed is None else f"{elapsed(status.now - committed)} ago",
+        "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
         "window rules": _evaluated(status, "window"),
         "segment rules": _evaluated(status, "segment"),

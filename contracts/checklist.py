@@ -7,6 +7,7 @@ from typing import Final, Literal
 
 from pydantic.alias_generators import to_snake
 
+from contracts.durations import format_duration
 from contracts.flag_files import (
     SENTENCES,
     ComparisonRule,
@@ -204,16 +205,11 @@ def _window(contract: Contract) -> Iterator[Breach]:
     unit, window = contract.unit or "", contract.window_us
     what = ""
     if window > _LONGEST_WINDOW.get(unit, window):
-        what = f"is over long before the longest metric window ({_span(window)}); use shorter windows"
+        what = f"is over long before the longest metric window ({format_duration(window)}); use shorter windows"
     if window < _SHORTEST_WINDOW.get(unit, window):
-        what = f"returns after the longest metric window ({_span(window)}), and counts again; use longer ones"
+        what = f"returns after the longest metric window ({format_duration(window)}), and counts again; use longer ones"
     if what and contract.fact_metrics:
         yield "unit-window", ("flag", "assignment", "unit"), f"a {unit} {what}"
-
-
-def _span(us: int) -> str:
-    size, name = next(pair for pair in ((_DAY, "d"), (_HOUR, "h"), (_HOUR // 60, "m"), (1, "µs")) if us % pair[0] == 0)
-    return f"{us // size}{name}"
 
 
 def _costs(contract: Contract) -> Iterator[Breach]:
@@ -277,7 +273,7 @@ def _bounds(contract: Contract, experiment: Experiment) -> Iterator[Breach]:
         most = (contract.window_us + _HOUR) // spans // _SHORTEST_LOOK * _SHORTEST_LOOK
         if length > most:
             what = "looks back further than workers keep events: an hour longer than the longest metric window"
-            yield "rollback-bounds", here, f"{what}; set {field} to {_span(most)} or less"
+            yield "rollback-bounds", here, f"{what}; set {field} to {format_duration(most)} or less"
         for problem in _wrong_bound(contract, rule):
             yield "rollback-bounds", here, problem
 

@@ -40,6 +40,12 @@ def parse_duration(text: str) -> int:
     return found
 
 
+def format_duration(microseconds: int) -> str:
+    """Return a duration as a flag file has it, in the largest unit up to days that divides it: 90m, 7d."""
+    unit = next(name for name in ("d", "h", "m", "s", "ms", "us") if microseconds % _UNITS[name] == 0)
+    return f"{microseconds // _UNITS[unit]}{unit}"
+
+
 def _from_text(value: object) -> int:
     if not isinstance(value, str):
         raise ValueError("is not a duration; write it as 90s, 10m, 24h or 7d")  # noqa: TRY004 -- pydantic reads ValueError

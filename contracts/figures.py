@@ -1,38 +1,55 @@
-"""Values, shares and lengths of time as people read them, in readouts and in signals."""
+"""Values, shares and lengths of time as people read them, in all commands, pages and notifications."""
 
 from typing import Final
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE
 
 _SMALL: Final = 1e-2
 _THOUSAND: Final = 1_000
+_TIME_UNITS: Final = ((DAY, "day", "d"), (HOUR, "hour", "h"), (MINUTE, "minute", "min"), (1_000_000, "second", "s"))
+_FEW: Final = 10
 
 
-def amount(value: float | None, kind: str) -> str:
-    """Return a metric's value; proportions in percent."""
+def amount(value: float | None, kind: str = "mean") -> str:
+    """Return a value by the kind of its metric, or by the measure of its rollback rule."""
     if value is None:
         return "–"
-    if kind == "proportion":
-        return f"{value * 100:.{2 if 0 < value < _SMALL else 1}f}%"
-    if abs(value) >= _THOUSAND:
-        return f"{value:,.0f}".replace("-", "−")
-    return (f"{value:.3g}" if abs(value) >= _SMALL or value == 0 else f"{value:.2g}").replace("-", "−")
+    match kind:
+        case "proportion":
+            return f"{value * 100:.{2 if 0 < value < _SMALL else 1}f}%"
+        case "share" | "relative":
+            return percent(value)
+        case "points":
+            return f"{_number(value * 100)} points"
+        case "minutes":
+            return duration(value * MINUTE, short=True)
+        case _:
+            return _number(value)
+
+
+def percent(value: float) -> str:
+    """Return a share with three digits, as beside a threshold: 5.25%."""
+    return f"{_number(value * 100)}%"
 
 
 def share(value: float) -> str:
-    """Return a share of units in percent, with a digit where it is small."""
+    """Return a share roughly, as in a sentence: 24%, with a digit where it is small."""
     return f"{value * 100:.1f}%" if 0 < value < 10 * _SMALL and round(value * 1000) % 10 else f"{value * 100:.0f}%"
 
 
-def duration(seconds: float) -> str:
-    """Return a metric window, as in 7 days."""
-    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= length:
-            return f"{seconds / length:g} {unit}{'' if seconds == length else 's'}"
-    return f"{seconds:g} seconds"
+def duration(microseconds: float, *, short: bool = False) -> str:
+    """Return a length of time, as in 1 hour, 90 minutes or 2.5 days; `short` gives 1 h, 90 min or 2.5 d."""
+    for size, name, symbol in _TIME_UNITS:
+        count = round(max(microseconds, 0) / size, 1)
+        unit = symbol if short else name if count == 1 else f"{name}s"
+        if count == 1 or count >= 2:  # noqa: PLR2004 - 90 minutes read better than 1.5 hours
+            break
+    return f"{count if count < _FEW else round(count):,g} {unit}"
 
 
-def length_of(microseconds: float) -> str:
-    """Return a length of time, as in 15 minutes or 4 hours."""
-    is_long = microseconds >= 2 * HOUR
-    return f"{round(microseconds / (HOUR if is_long else MINUTE), 1):g} {'hours' if is_long else 'minutes'}"
+def _number(value: float) -> str:
+    if abs(value) >= _THOUSAND - 0.5:
+        text = f"{value:,.0f}"
+    else:
+        text = f"{value:.3g}" if abs(value) >= _SMALL else f"{value:.2g}"
+    return text.replace("-", "−")

@@ -9,9 +9,9 @@ import msgspec
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError
+from contracts.figures import duration
 from contracts.flags import Metric
 from contracts.records import TopicOffsets
-from contracts.text import elapsed
 from operations.status import partition_states
 from pipeline.read.topic_checks import Topic
 from pipeline.read.topics import topic_offsets
@@ -82,7 +82,7 @@ def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mappin
         elif None in kept:
             remedy = "some topics keep them forever: run kafka-delete-records"
         else:
-            remedy = f"they expire after {elapsed(1_000 * max(filter(None, kept), default=0))}"
+            remedy = f"they expire after {duration(1_000 * max(filter(None, kept), default=0))}"
         yield Copies(f"{what} in {', '.join(names)}", f"{remedy}; {until_then}")
     storage = open_storage(settings.lake)
     for place in exported_to(storage):

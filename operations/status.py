@@ -9,9 +9,10 @@ from typing import Final, Literal
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, SettingsError
+from contracts.figures import duration
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from contracts.text import elapsed, safe
+from contracts.text import safe
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
@@ -251,7 +252,7 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
         waiting = sum(sum(each.lag.values()) for each in stuck)
         oldest = max(now - (each.committed_at or now) for each in stuck)
         numbers = ", ".join(str(each.number) for each in stuck)
-        text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {elapsed(oldest)} ago."
+        text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {duration(oldest)} ago."
         yield Blocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; without one, its flag is unknown."
@@ -274,7 +275,7 @@ def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Bloc
     for source in sources:
         if not source.is_behind(now) and not source.trouble:
             continue
-        lag = f"{elapsed(now - source.through)} behind" if source.through else "behind"
+        lag = f"{duration(now - source.through)} behind" if source.through else "behind"
         text = f"The relay is {lag} in {source.topic}: {source.waiting:,} records wait, and so does closing windows."
         cause, _, fix = safe(source.trouble).partition("; ")
         if cause:

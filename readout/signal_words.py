@@ -4,13 +4,13 @@ import math
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any
 
+from contracts.durations import MINUTE, format_duration
+from contracts.figures import amount, duration
 from readout import format as figures
 
 Json = Mapping[str, Any]
-
-_TENTH: Final = 0.1
 
 
 def moment(text: str) -> str:
@@ -25,18 +25,6 @@ def until(signal: Json, now: int) -> str:
         return "continues"
     began = moment(signal["time"]).rpartition(" ")[0]
     return f"ended {moment(ended).removeprefix(began).strip()}"
-
-
-def amount(value: float | None, measure: str) -> str:
-    """Return a value of a curve."""
-    if value is None:
-        return "–"
-    if measure in {"share", "points", "relative"}:
-        digits = f"{value * 100:.0f}" if abs(value) >= _TENTH else f"{value * 100:.2g}"
-        return f"{digits}{' points' if measure == 'points' else '%'}"
-    if measure == "minutes":
-        return f"{value:.3g} min" if value >= 1 or value == 0 else f"{value * 60:.0f} s"
-    return f"{value:,.4g}"
 
 
 def headline(backtest: Json) -> str:
@@ -78,7 +66,7 @@ def verdict(rule: Json) -> str:
     if not most and not could_fire(rule):
         return "It could not fire: no units had a value for it."
     if not could_fire(rule):
-        span = f" in {window:g} minutes" if window else " at a full hour"  # when segments are compared
+        span = f" in {duration(window * MINUTE)}" if window else " at a full hour"  # when segments are compared
         hours = math.ceil(window * needed / most / 60) if window and most else 0
         longer = f" Give it {hours}h or more." if hours else ""
         there = f"there were {most:,} at most"
@@ -123,4 +111,4 @@ def quiet(rule: Json) -> str:
         return ""
     if rule["measure"] == "relative":
         return f"{rule['quiet'] * 100:g}%"
-    return f"{rule['quiet'] / 60_000_000:g}m" if rule["measure"] == "minutes" else f"{rule['quiet']:g}"
+    return format_duration(round(rule["quiet"])) if rule["measure"] == "minutes" else f"{rule['quiet']:g}"

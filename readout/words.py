@@ -310,7 +310,7 @@ def notes(row: MetricRow) -> str:
     found = [
         _ROLES.get(row.role),
         f"by {row.unit}" if row.unit else None,
-        f"after {duration(row.window)}" if row.window > _DAY_S and not row.is_provisional else None,
+        f"after {duration(row.window * 1_000_000)}" if row.window > _DAY_S and not row.is_provisional else None,
         "final analysis" if row.is_final else None,
         f"{row.uncovered_units:,} units not covered" if row.uncovered_units else None,
         "chosen after the start" if row.chosen_later else None,

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import DAY, HOUR
-from contracts.figures import amount, length_of
+from contracts.figures import amount, duration
 from contracts.flag_files import ComparisonRule
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric
 from contracts.times import format_time
@@ -226,9 +226,9 @@ class Comparison(Detector[ComparisonRule]):
         numbers, margin = signal.evidence.numbers, self.rule.worse_by
         is_share = self.metric.kind == "proportion"
         value, control = (amount(numbers[name], "proportion" if is_share else "mean") for name in ("value", "control"))
-        allowed = f"{100 * margin.amount:g} points" if is_share and not margin.is_relative else str(margin)
+        allowed = amount(margin.amount, "points") if is_share and not margin.is_relative else str(margin)
         units = f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation}"
-        span = length_of(signal.time - signal.evidence.since)
+        span = duration(signal.time - signal.evidence.since)
         return (
             f"{self.rule.metric} was {value} for {units} in {span}, and {control} for {self.contract.control}; "
             f"the margin is {allowed}"

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import DAY, MINUTE
-from contracts.figures import length_of
+from contracts.figures import duration
 from contracts.flag_files import State, TelemetryRule
 from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, events_of, published_at
 from signals.signal import Signal
@@ -108,7 +108,7 @@ class MissingTelemetry(Detector[TelemetryRule]):
         if not has_stopped(usual) and units >= LEAST_UNITS:
             longer = math.ceil(2 * SURELY_SOME / usual * span / MINUTE)  # twice as many, as traffic varies
             yield (
-                f"{self.name} needs {SURELY_SOME} units in {span / MINUTE:g} minutes, there are about {usual:.0f}; "
+                f"{self.name} needs {SURELY_SOME} units in {duration(span)}, there are about {usual:.0f}; "
                 f"with for: {longer}m there would be enough"
             )
 
@@ -126,7 +126,7 @@ class MissingTelemetry(Detector[TelemetryRule]):
         return signal.model_copy(update={"evidence": evidence, "summary": summary})
 
     def summary(self, signal: Signal) -> str:
-        numbers, span = signal.evidence.numbers, length_of(signal.time - signal.evidence.since)
+        numbers, span = signal.evidence.numbers, duration(signal.time - signal.evidence.since)
         if "unread" in numbers:
             where = f"{numbers['unread']:,.0f} records in {numbers['partitions']:,.0f} partitions"
             return f"the pipeline has stopped: {where} were not read for {span}"

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 
 from contracts.aggregates import Aggregate, traits
 from contracts.durations import HOUR, MINUTE
-from contracts.figures import length_of
+from contracts.figures import amount, duration, percent
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
 from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, by_variation, events_of
@@ -174,7 +174,7 @@ class RateDetector(Detector[_Rule]):
         if signal.rollback_helps:
             return self.finding(signal)
         rate = signal.evidence.numbers["target"]
-        figure = f"{rate:g}" if self.metric.kind == "mean" else f"{100 * rate:.3g}%"
+        figure = amount(rate) if self.metric.kind == "mean" else percent(rate)
         return f"{self.finding(signal)}, but {stand_in(self.contract)} has {figure}"
 
     @abstractmethod
@@ -289,7 +289,7 @@ class MetricBound(RateDetector[MetricRule]):
         units, share, lately, allowed = _figures(signal)
         name, numbers, bound = self.rule.metric, signal.evidence.numbers, f"{signal.evidence.bound:g}"
         if "mean" in numbers:
-            return f"{name} was {numbers['mean']:g} on average for {units}; the threshold is {bound}"
+            return f"{name} was {amount(numbers['mean'])} on average for {units}; the threshold is {bound}"
         return f"{name} was {self.bound_field} {bound} for {share}{lately}; the limit is {allowed}"
 
     def scale(self) -> Scale:
@@ -339,12 +339,12 @@ def _is_over(rates: Rates, traffic: Sightings, variation: int, target: Target | 
 
 def _figures(signal: Signal) -> tuple[str, str, str, str]:
     """Return the units of a signal, how many of them are affected, lately if that is more, and how many may be."""
-    numbers, span = signal.evidence.numbers, length_of(signal.time - signal.evidence.since)
+    numbers, span = signal.evidence.numbers, duration(signal.time - signal.evidence.since)
     units = f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation} in {span}"
-    share, allowed, newest = (f"{100 * numbers.get(name, 0):.3g}%" for name in ("share", "allowed", "lately"))
+    share, allowed, newest = (percent(numbers.get(name, 0)) for name in ("share", "allowed", "lately"))
     lately = ""
     if numbers["lately"] > numbers.get("share", 0):
-        latest = length_of(numbers["lately_minutes"] * MINUTE).removesuffix(f" {span.split()[1]}")
+        latest = duration(numbers["lately_minutes"] * MINUTE).removesuffix(f" {span.split()[1]}")
         lately = f" ({newest} in the last {latest})"
     return units, f"{share} of {units}", lately, allowed
 

@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 
 from contracts.comparison import Arm, boundary, half_width, quantile_limits, tuned_to, units_needed
 from contracts.durations import DAY, HOUR
+from contracts.figures import amount
 from contracts.flag_files import SegmentRule
 from contracts.flags import Metric, load_contract
 from contracts.lookalikes import most_alike
@@ -162,7 +163,7 @@ class SegmentHarm(Detector[SegmentRule]):
 
     def summary(self, signal: Signal) -> str:
         numbers, whose = signal.evidence.numbers, f"{signal.variation} in {signal.segment}"
-        values = f"{numbers['value']:.4g} instead of control's {numbers['control']:.4g}"
+        values = f"{amount(numbers['value'])} instead of control's {amount(numbers['control'])}"
         return f"{self.rule.metric} of {whose} is {values}; a difference of {self.rule.worse_by:g} is too much"
 
     def scale(self) -> Scale:

@@ -11,7 +11,8 @@ from rich.text import Text
 
 from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
 from contracts.durations import MINUTE
-from contracts.text import elapsed, safe, safe_bytes, shortened
+from contracts.figures import duration
+from contracts.text import safe, safe_bytes, shortened
 from contracts.times import format_time
 from operations.dead_letters.replay import LedgerAction, LedgerEntry
 from operations.dead_letters.session import OldValues
@@ -73,8 +74,8 @@ def groups_table(groups: Sequence[LetterGroup], now: int) -> Table:
         names = (f"{group.reason:<{_REASON}}", group.flag or "no flag named", group.variation or "")
         field = f"\nfield {safe(shortened(group.field, 40))}" if group.field else ""
         details = (
-            f"newest {safe(group.example)} {elapsed(now - group.last)} ago, "
-            f"first {elapsed(now - group.first)} ago, {group.recent:,} in 10 min"
+            f"newest {safe(group.example)} {duration(now - group.last, short=True)} ago, "
+            f"first {duration(now - group.first, short=True)} ago, {group.recent:,} in 10 min"
         )
         text = Text.assemble("  ".join(safe(shortened(name, 40)) for name in names), field, (f"\n{details}", "dim"))
         table.add_row(f"{group.letters:,}", text, style="" if group.recent else "dim")

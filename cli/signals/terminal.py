@@ -11,6 +11,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from contracts.figures import amount
 from contracts.text import safe
 from contracts.times import format_time
 from readout import signal_words as words
@@ -23,7 +24,7 @@ _NAMES: Final = 40  # columns for the names of rules
 _HEIGHT: Final = 6  # lines
 _MOST: Final = 30
 """Signals or incidents that are listed."""
-_MARGIN: Final = 9  # columns to the left of it
+_MARGIN: Final = 9  # columns to the left of it, at least
 _BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 _EIGHTHS: Final = 8
 
@@ -154,11 +155,11 @@ def _chart(rule: Json, signal: Json) -> Text:
     limit, measure = rule["limit"], rule["measure"]
     scale = _HEIGHT * _EIGHTHS / (max(limit * 1.5, *columns) or 1)
     of_bound = int(limit * scale) // _EIGHTHS
-    labels = {_HEIGHT - 1: _HEIGHT * _EIGHTHS / scale, of_bound: limit}
+    labels = {_HEIGHT - 1: amount(_HEIGHT * _EIGHTHS / scale, measure), of_bound: amount(limit, measure)}
+    margin = max(_MARGIN, *map(len, labels.values()))
     drawn = Text(f"{rule['title']}\n", "bold")
     for line in reversed(range(_HEIGHT)):
-        label = words.amount(labels[line], measure) if line in labels else ""
-        drawn.append(f"{label:>{_MARGIN}} ", "dim")
+        drawn.append(f"{labels.get(line, ''):>{margin}} ", "dim")
         for value in columns:
             block = _BLOCKS[min(max(round(value * scale) - line * _EIGHTHS, 0), _EIGHTHS)]
             is_line = block == " " and line == of_bound
@@ -169,7 +170,7 @@ def _chart(rule: Json, signal: Json) -> Text:
     times = [each["time"] for each in rule["fired"] if (each["variation"], each["segment"]) == whose]
     ends = [points[max(end, 1) - 1]["at"] for end in edges[1:]]
     arrows = {next((place for place, end in enumerate(ends) if end >= time), _WIDTH - 1) for time in times}
-    drawn.append(f"{'':{_MARGIN}} {''.join('▲' if place in arrows else ' ' for place in range(_WIDTH))}\n", "red")
+    drawn.append(f"{'':{margin}} {''.join('▲' if place in arrows else ' ' for place in range(_WIDTH))}\n", "red")
     begin, end = words.moment(points[0]["at"]), words.moment(points[-1]["at"])
-    drawn.append(f"{'':{_MARGIN}} {begin}{end:>{_WIDTH - len(begin)}}\n", "dim")
+    drawn.append(f"{'':{margin}} {begin}{end:>{_WIDTH - len(begin)}}\n", "dim")
     return drawn

@@ -6,7 +6,8 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import MINUTE
+from contracts.figures import duration
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import format_time
 from operations.doctor.findings import Detail, Finding, Fine, Result, Share
@@ -24,7 +25,6 @@ STEADY: Final = MINUTE // 4
 MANY: Final = 20  # events that must agree before a constant delay counts as a wrong clock
 MOST: Final = 0.8  # the part of the delayed events that must agree
 _ZONES: Final = frozenset(range(-24, 29)) - {0}  # UTC-12 to UTC+14, in half hours
-_SIZES: Final = ((DAY, "days"), (HOUR, "h"), (MINUTE, "min"), (MINUTE // 60, "s"))
 _UNITS: Final = {"seconds": 1, "milliseconds": 10**3, "microseconds": 10**6, "nanoseconds": 10**9}
 _YEAR_2000, _YEAR_2100 = 946_684_800, 4_102_444_800  # s
 _TITLES: Final = {
@@ -118,7 +118,7 @@ def _check_order(flag: FlagSample) -> Iterator[Result]:
     if part.matters and (part.some >= MOST * part.of or all(event.time >= known_since for event in early)):
         ahead = float(np.median([flag.first[event.unit].time - event.time for event in early]))
         what = f"{flag.contract.flag_key}: {part} outcomes are from before their exposure."
-        yield Finding("outcomes_before_exposures", what, [Detail(f"usually by {length(ahead)}", early[0].place)])
+        yield Finding("outcomes_before_exposures", what, [Detail(f"usually by {duration(ahead)}", early[0].place)])
 
 
 def wrong_time_unit(refused: SampledRefusal) -> str | None:
@@ -137,11 +137,5 @@ def _unit(number: float) -> str | None:
 
 
 def _span(offset: float) -> str:
-    """Return `2 h ahead` or `7.5 min behind`."""
-    return f"{length(abs(offset))} {'ahead' if offset > 0 else 'behind'}"
-
-
-def length(time: float) -> str:
-    """Return µs as `20 s`, `7.5 min`, `2 h` or `3 days`."""
-    size, unit = next((size, unit) for size, unit in _SIZES if time >= size or unit == "s")
-    return f"{round(time / size, 1):,g} {unit}"
+    """Return `2 hours ahead` or `7.5 minutes behind`."""
+    return f"{duration(abs(offset))} {'ahead' if offset > 0 else 'behind'}"

@@ -9,10 +9,10 @@ from statistics import median
 from typing import Final
 
 from contracts.conditions import OF_GUARDRAILS, Condition
+from contracts.figures import duration
 from contracts.flags import Metric
 from contracts.lookalikes import most_alike
 from contracts.times import format_time
-from operations.doctor.clocks import length
 from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.variations import are_uneven, by_variation
@@ -179,7 +179,7 @@ def _odd_values(metric: Metric, events: Sequence[SampledEvent], delays: Mapping[
     if late.some < max(LEAST_RECORDS, late.of / 2):
         return None
     what = f"{late} outcomes with {metric.field} come after its window has ended"
-    return f"{what}; half of them take {length(median(known))} or more"
+    return f"{what}; half of them take {duration(median(known))} or more"
 
 
 def _delays(flag: FlagSample) -> Mapping[str, int]:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from contracts.durations import HOUR
+from contracts.figures import percent
 from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.units import shared_id, written_otherwise
@@ -160,7 +161,7 @@ def _check_split(flag: FlagSample) -> Result:
     is_far = any(abs(units[name] / total - share) >= LEAST_DIFFERENCE * share for name, share in shares.items())
     if is_far and split_p_value([units[name] for name in shares], [*shares.values()], concentration=100) < CHANCE:
         details = [
-            Detail(f"{name}: {Share(units[name], total)} units, {100 * share:.3g}% expected")
+            Detail(f"{name}: {Share(units[name], total)} units, {percent(share)} expected")
             for name, share in shares.items()
         ]
         return Finding("uneven_split", "the units are not split as the flag file says.", details)

@@ -8,6 +8,7 @@ from functools import cached_property
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
+from contracts.figures import amount
 from operations.importing.columns import MOST_VARIATIONS, frequent_values
 from operations.importing.names import IDENTIFIER, own_name
 from sinks.files.sheets import Column, Sheet
@@ -56,8 +57,8 @@ class Differences:
         return _describe(
             self._rows,
             [
-                _Measure(f"avg({finite})", lambda mean: f"{mean:,.4g}"),
-                _Measure(f"sum({finite})", lambda mean: f"{mean:,.4g} per unit"),
+                _Measure(f"avg({finite})", amount),
+                _Measure(f"sum({finite})", lambda mean: f"{amount(mean)} per unit"),
                 _presence(value),
                 _Measure(f"avg(asinh({finite}))"),  # an outlier does not hide a difference here
             ],

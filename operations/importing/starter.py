@@ -13,11 +13,12 @@ from ruamel.yaml import YAML
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
+from contracts.figures import duration
 from contracts.flag_files import Goal
 from contracts.flags import Contract, load_contract
 from contracts.limits import QUOTED_LENGTH
 from contracts.lookalikes import hidden_in_name
-from contracts.text import elapsed, safe, shortened
+from contracts.text import safe, shortened
 from operations.importing.choices import Answer, Choices, MetricChoice, PerUnit, Question
 from operations.importing.columns import MOST_VARIATIONS
 from operations.importing.names import control_of, sense_of, snake_case
@@ -170,7 +171,7 @@ def save(starter: Starter) -> str:
     others = ", ".join(name for name in contract.variations if name != contract.control)
     lines = [
         f"Wrote {file}. To change it, import again with options, or edit it:",
-        f"  compare {others} with {contract.control}, over {elapsed(contract.window_us)} from each unit's first row",
+        f"  compare {others} with {contract.control}, over {duration(contract.window_us)} from each unit's first row",
     ]
     for metric in contract.fact_metrics:
         if metric.role == "other":

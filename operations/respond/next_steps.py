@@ -14,6 +14,7 @@ import msgspec
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, StorageUnavailable
+from contracts.figures import amount
 from contracts.flags import Contract
 from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import known_flags
@@ -194,7 +195,8 @@ def _verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
     sentence = f"{variation} {_VERDICTS.get(reason['rule'], 'has no verdict yet')} on {metric}"
     for row in readout["metrics"]:
         if (row["variation"], row["name"]) == (variation, metric) and None not in {row["value"], row["control_value"]}:
-            return f"{sentence}: {row['value']:.4g}, and {row['control_value']:.4g} for {readout['control']}."
+            value, control = (amount(row[name], row["kind"]) for name in ("value", "control_value"))
+            return f"{sentence}: {value}, and {control} for {readout['control']}."
     return f"{sentence}."
 
 

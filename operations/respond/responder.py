@@ -14,8 +14,8 @@ from urllib.parse import quote
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
+from contracts.figures import duration
 from contracts.flags import ContractBook
-from contracts.text import elapsed
 from operations.respond.journal import Journal
 from operations.respond.notifications import Notification, Notifier
 from operations.respond.rollback import FlagService, FlagServiceUnavailable, Rollback, RollbackRefused
@@ -223,12 +223,12 @@ class Responder:
         elif now - last >= max(self._policy.quiet, _telling_pause(exposures)):
             if max(others, default=0) > last + self._policy.quiet // 2:
                 incident.closed_at = now
-                self._report(incident, "rolled_back", f"{incident.change}. No exposures for {elapsed(now - last)}.")
+                self._report(incident, "rolled_back", f"{incident.change}. No exposures for {duration(now - last)}.")
             else:
                 why = "All exposures of the flag have stopped, so what users get is unverified. Check the service."
                 self._report(incident, "unverified", f"{incident.change}. {why}")
         elif last - incident.changed_at > self._policy.grace:
-            problem = f"{incident.change}, but exposures still arrive {elapsed(last - incident.changed_at)} later"
+            problem = f"{incident.change}, but exposures still arrive {duration(last - incident.changed_at)} later"
             self._report(incident, "still_exposed", f"{problem}. Check targeting rules, overrides and cached flags.")
 
     def _report_unverified(self, now: int) -> None:

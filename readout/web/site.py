@@ -10,7 +10,7 @@ from urllib.parse import quote
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from contracts.text import elapsed
+from contracts.figures import amount, duration
 from readout import format as figures
 
 _AGE: Final = "<!-- age -->"
@@ -33,7 +33,7 @@ def path_segment(name: str) -> str:
 
 
 def _ago(time: datetime, now: datetime) -> str:
-    return f"{elapsed((now - time) // timedelta(microseconds=1))} ago"
+    return f"{duration((now - time) // timedelta(microseconds=1))} ago"
 
 
 @cache
@@ -42,5 +42,7 @@ def _environment() -> Environment:
     environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
     style = "".join(files(__package__).joinpath(name).read_text("utf-8") for name in ("page.css", "site.css"))
     environment.globals.update(style=Markup(style), figures=figures)  # noqa: S704 - our own files
-    environment.filters.update(segment=path_segment, ago=_ago, shell=shlex.quote, thousands="{:,}".format)
+    environment.filters.update(
+        amount=amount, segment=path_segment, ago=_ago, shell=shlex.quote, thousands="{:,}".format
+    )
     return environment

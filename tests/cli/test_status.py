@@ -79,7 +79,7 @@ def test_a_partition_is_stuck_if_records_wait_longer_than_a_checkpoint_may_take(
     found = state(manifest, behind, NOON + 5 * MINUTE + SECOND)
     assert found.state == "stuck"
     [problem] = blockers([], [], {}, [found], [], NOON + 5 * MINUTE + SECOND)
-    assert problem.text == "Partition 0: 3 records wait, and the last checkpoint was 5 min ago."
+    assert problem.text == "Partition 0: 3 records wait, and the last checkpoint was 5 minutes ago."
 
 
 def test_a_partition_without_a_checkpoint_is_new() -> None:
@@ -165,7 +165,7 @@ def test_the_status_of_a_healthy_pipeline_is_a_few_lines(manifest: Manifest) -> 
         "✓ 1 of 1 partitions are healthy",
         "",
         "waiting           1,000 exposures, 0 outcomes, 0 guardrails",
-        "last checkpoint   1 min ago",
+        "last checkpoint   1 minute ago",
         "facts             7,701",
         "open events       2",
         "lake              lake, group evidence, brokers localhost:9092",
@@ -209,11 +209,11 @@ def test_harm_comes_first_and_keeps_the_status_from_being_green(manifest: Manife
     assert shown(one)[:9] == [
         "✗ Harm continues  route",
         "9 % of 1,000 units got a fallback",
-        f"  → evidence signals {SIGNAL.id[:8]}, for 1 min",
+        f"  → evidence signals {SIGNAL.id[:8]}, for 1 minute",
         "",
         "! Telemetry is missing  route",
         "no outcomes",
-        "  → evidence signals 2, for 1 min",
+        "  → evidence signals 2, for 1 minute",
         "",
         "The pipeline works: 1 of 1 partitions are healthy",
     ]
@@ -271,8 +271,8 @@ def test_the_screen_names_flags_whose_rules_are_behind() -> None:
     console.print(screen(Status(NOON, "lake", "id", "group", "brokers", [], [], [], {}, rules=rules)))
     text = " ".join(console.file.getvalue().split())
     assert "Rollback rules are behind b →" in text
-    assert "window rules evaluated up to 1 h ago: b evaluated up to 1 min ago: a" in text
-    assert "segment rules not evaluated yet: b evaluated up to 1 h ago: a" in text
+    assert "window rules evaluated up to 1 hour ago: b evaluated up to 1 minute ago: a" in text
+    assert "segment rules not evaluated yet: b evaluated up to 1 hour ago: a" in text
 
 
 @pytest.mark.parametrize(("free", "is_full"), [(0, True), (20 * 10**6, True), (10**9, False)])

@@ -146,7 +146,7 @@ def test_a_silence_rule_that_is_too_short_for_the_traffic_could_not_fire(healthy
     [detector] = [each for each in DETECTORS if each.kind == "telemetry_missing"]
     [rule] = backtest([detector.with_rule(for_=MINUTE // 10)], history(healthy))["rules"]
     assert words.fired(rule) == "could not"
-    assert "it needs 20 units of a variation in 0.1 minutes" in words.verdict(rule)
+    assert "it needs 20 units of a variation in 6 seconds" in words.verdict(rule)
 
 
 def test_the_readout_shows_signals_before_the_first_metric_window_has_closed(tmp_path: Path) -> None:

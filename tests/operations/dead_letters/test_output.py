@@ -15,7 +15,7 @@ from rich.console import Console
 from cli import console
 from cli.dlq import output
 from contracts.dead_letters import DeadLetter
-from contracts.text import elapsed, safe, safe_bytes
+from contracts.text import safe, safe_bytes
 from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.replay import Summary
 from tests.operations.dead_letters.letters import LATER, letter
@@ -49,14 +49,6 @@ def test_escape_codes_are_shown_as_escapes() -> None:
     assert safe("\x1b]0;pwned\x07 \u202etxt\n") == r"\x1b]0;pwned\x07 \u202etxt\n"
     assert safe_bytes(b"\xff\x1b[31mr\xc3\xa9d") == r"\xff\x1b[31mréd"
     assert safe_bytes(None) == "(none)"
-
-
-@pytest.mark.parametrize(
-    ("microseconds", "text"),
-    [(-5, "0 s"), (0, "0 s"), (45_000_000, "45 s"), (61_000_000, "1 min"), (7_200_000_000, "2 h"), (10**12, "11 d")],
-)
-def test_a_span_has_one_unit(microseconds: int, text: str) -> None:
-    assert elapsed(microseconds) == text
 
 
 @given(text=texts, key=values, value=values)

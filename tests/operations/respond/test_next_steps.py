@@ -109,7 +109,7 @@ def test_a_real_readout_is_told_with_its_reason_and_link(release, monkeypatch):
     [(_, _, sent)] = chat.changes
     assert sent["title"] == "Roll back: candidate of route"
     assert sent["message"].splitlines() == [
-        "candidate is worse on resolved: 0.2, and 0.7 for control.",
+        "candidate is worse on resolved: 20.0%, and 70.0% for control.",
         "The flag is unchanged; ai_platform decides.",
         "https://pages/route",
     ]
