@@ -102,9 +102,17 @@ class Intake:
         await asyncio.to_thread(flush)
         if self._unread(progress):  # copies
             return False
-        for owned in partitions:
-            owned.partition.end(self._ends(owned), self.clock.mono())
+        self._end()
         return True
+
+    def _end(self) -> None:
+        """Note the end of the input. A quiet partition is then as complete as the one with the newest event."""
+        partitions, mono = self.partitions.owned.values(), self.clock.mono()
+        for owned in partitions:
+            owned.partition.end(self._ends(owned), mono)
+        if watermarks := [time for owned in partitions if (time := owned.partition.advance(mono)) is not None]:
+            for owned in partitions:
+                owned.partition.catch_up(max(watermarks))
 
     def _unread(self, progress: Callable[[int, int], None]) -> int:
         done = total = 0

@@ -162,6 +162,10 @@ class Partition:
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
 
+    def catch_up(self, watermark: int) -> None:
+        """Take over the watermark of another partition, once both are read to their ends."""
+        self._watermark.reach(watermark)
+
     def _note_end(self, topic: str, mono: int) -> None:
         if topic not in self._undecoded:  # the watermark must not pass records that wait
             self._watermark.at_end(topic, mono)

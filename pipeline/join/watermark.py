@@ -50,6 +50,10 @@ class JointWatermark:
         """Mark the topic as at its end, as a fetch response said at the processing time `now`."""
         self._end_at[topic] = now
 
+    def reach(self, time: int) -> None:
+        """Move the watermark to a time, unless it is further."""
+        self._watermark = time if self._watermark is None else max(self._watermark, time)
+
     def advance(self, now: int) -> int | None:
         """Return the watermark at processing time `now`."""
         behind = [
@@ -59,8 +63,7 @@ class JointWatermark:
         # read may begin with any time, so then nothing is known.
         known = [time for time in behind or self._latest.values() if time is not None]
         if known and None not in behind:
-            reached = (min if behind else max)(known) - self._out_of_orderness
-            self._watermark = reached if self._watermark is None else max(self._watermark, reached)
+            self.reach((min if behind else max)(known) - self._out_of_orderness)
         if behind:
             self._follows_from = None
         elif self._follows_from is None:

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from contracts.durations import HOUR
 from contracts.flags import ContractBook
 from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
@@ -86,3 +87,18 @@ async def test_the_input_ends_behind_all_that_was_there_at_the_start_and_its_cop
     await intake.take("outcomes", 0, fetch("outcomes", b"{", start=2, end=5))
     assert await is_at_end()
     assert seen == [(3, 6), (6, 7), (7, 7), (7, 7)]
+
+
+@pytest.mark.asyncio
+async def test_at_the_end_of_the_input_a_quiet_partition_has_come_as_far_as_the_others() -> None:
+    intake, busy = intake_of(Lab())
+    _, quiet = intake_of(Lab())
+    intake.partitions.owned[1] = quiet
+    for number, hour in enumerate([30, 1]):
+        await intake.take("outcomes", number, fetch("outcomes", outcome("u1", hour), end=1))
+        for topic in ("exposures", "guardrails"):
+            await intake.take(topic, number, fetch(topic))
+
+    assert await intake.is_at_end(lambda: None, lambda *_: None)
+    mono = intake.clock.mono()
+    assert quiet.partition.advance(mono) == busy.partition.advance(mono) > NOON + 12 * HOUR
