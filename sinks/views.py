@@ -36,7 +36,7 @@ from sinks.formats.tables import TABLES, day_of
 from sinks.population.view import create_comparison_views
 from sinks.query.flag_views import flag_views
 from sinks.query.metrics import names_alone
-from sinks.query.open_events import segments_dataset
+from sinks.query.open_events import OpenSegments
 from sinks.query.session import configure
 from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
@@ -53,6 +53,9 @@ PAUSE_S: Final = 0.5
 
 _LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+|segments/\w+)/[\w.-]+\.(parquet|arrow)")
 
+_RAISED: Final = re.compile(r"^(?:\w+\.)*(\w+): (.*)$", re.MULTILINE)
+"""The line of a traceback with the class of an exception, and its message."""
+
 _T = TypeVar("_T")
 
 
@@ -61,13 +64,19 @@ def _counts(condition: str, names: Iterable[str]) -> str:
     return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
 
 
-_VIEWS: Final = Template((Path(__file__).parent / "query" / "views.sql").read_text(encoding="utf-8")).substitute(
+def _template(name: str) -> Template:
+    return Template((Path(__file__).parent / "query" / name).read_text(encoding="utf-8"))
+
+
+_VIEWS: Final = _template("views.sql").substitute(
+    marked=_counts("list_contains(flags, {})", MARKS), open_units=render("query/open_units.sql")
+)
+
+_ACCOUNT: Final = _template("account.sql").substitute(
     unjoined=_counts("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
     refused=_counts(
         "fate = 'refused' AND reason = {}", [*(each for each in REASONS if each not in UNJOINED_REASONS), "rerouted"]
     ),
-    marked=_counts("list_contains(flags, {})", MARKS),
-    open_units=render("query/open_units.sql"),
 )
 
 
@@ -183,10 +192,11 @@ def again(read: Callable[[], _T]) -> _T:
 def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     """Return the error as one line: `FilesReplaced`, `DamagedFile`, or DuckDB's own message."""
     place, text = location_of(lake), " ".join(str(error).replace("^", "").split())
-    if text.startswith("Traceback"):  # reading a bucket failed
-        kind, _, text = str(error).partition("\nLINE ")[0].strip().splitlines()[-1].partition(": ")
-        if kind.endswith(StorageUnavailable.__name__):
-            return StorageUnavailable(text)
+    if "Traceback (most recent call last)" in text and (raised := _RAISED.findall(str(error))):  # reading for DuckDB
+        kind, text = raised[-1]
+        for own in (StorageUnavailable, DamagedFile):
+            if kind == own.__name__:
+                return own(text)
     if ("No such file" in text or "No files found" in text) and (name := _LAKE_FILE.search(text)):
         return missing_error(open_storage(place), [name[0]])
     if "No such file" in text or MARKER in text:
@@ -249,13 +259,15 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     views = {table: table for table in TABLES} | {"facts": "source.facts"}
 
     connection.execute("CREATE SCHEMA source")
-    _create_segments(connection, place, storage, snapshot)
+    _create_segments(connection, storage, snapshot)
     # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
     # takes 20 s. So these views read no files until all others exist.
     for table, view in views.items():
         connection.execute(f"CREATE VIEW {view} AS {_no_rows_of(table)}")
     connection.execute(_VIEWS)
     _fill_tables(connection, storage, snapshot, queries["facts"])
+    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
+        _create_account(connection, storage, snapshot)
 
     metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
     add_tables(connection, place, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
@@ -276,12 +288,13 @@ def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapsh
             connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
 
     connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
-    if snapshot.flag is not None:  # the records of other flags would seem lost
-        connection.execute("DROP VIEW account; DROP VIEW account_offsets")
-    elif snapshot.manifests:
-        connection.from_arrow(range_table(storage, snapshot.manifests, "undelivered")).insert_into("source.undelivered")
-        connection.from_arrow(range_table(storage, snapshot.manifests, "removed")).insert_into("source.removed")
-        connection.from_arrow(range_table(storage, snapshot.manifests, "lost")).insert_into("source.lost")
+
+
+def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot) -> None:
+    connection.execute(_ACCOUNT)
+    if snapshot.manifests:
+        for name in ("undelivered", "removed", "lost"):
+            connection.from_arrow(range_table(storage, snapshot.manifests, name)).insert_into(f"source.{name}")
 
 
 def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot, unit_events: str | None) -> None:
@@ -332,9 +345,9 @@ def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
     return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot) -> None:
+def _create_segments(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot) -> None:
     """Create the view `source.segments` over the files of open events, which are read when it is queried."""
-    rows = connection.from_arrow(segments_dataset(place, storage, snapshot))
+    rows = connection.from_arrow(OpenSegments(storage, snapshot))
     if snapshot.flag is not None:
         rows = rows.filter(f"flag_key = {literal(snapshot.flag)}")
     connection.execute("USE source")

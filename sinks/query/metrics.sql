@@ -31,7 +31,7 @@ count, since it shows that its source is delivering. One that lacks their fields
 {% macro event_reading(column, has_maps) -%}
 {% set field = (column.metric.field or "") | literal %}
 {% set value = reading(column, '"values"[' ~ field ~ "]" if has_maps else 'source.value_of("values", ' ~ field ~ ")") %}
-CASE WHEN {{ is_read(column) }} THEN
+if({{ is_read(column) }}, 1, NULL) *
 {% if column.metric.where %}
     CASE {{ column.meets(has_maps=has_maps) }}
         WHEN true THEN {{ value }}
@@ -41,7 +41,6 @@ CASE WHEN {{ is_read(column) }} THEN
 {% else %}
     {{ value }}
 {% endif %}
-END
 {%- endmacro %}
 
 {#

@@ -3,75 +3,84 @@
 It relies on DuckDB's calling `scanner(columns=, filter=).to_reader()` on a data set, also on one of a subclass.
 """
 
-from collections.abc import Sequence
-from itertools import accumulate, groupby
+from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
-from pyarrow.fs import FileSystem, FSSpecHandler, LocalFileSystem, PyFileSystem, SubTreeFileSystem
 
-from contracts.columns import EVENT, utf8
+from contracts.columns import EVENT
 from sinks.committing.manifest import SegmentRef
-from sinks.formats import version_1
-from sinks.formats.segments import stored
+from sinks.formats.segments import Batch, stored
 from sinks.query.snapshot import Snapshot, missing_error
-from sinks.storage import Storage, is_bucket, parallel
+from sinks.storage import Storage, parallel
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
-
-_ROWS_AHEAD: Final = 500_000
-
-
-class _Segments(ds.FileSystemDataset):  # type: ignore[misc]
-    """Reads one part after another. Arrow would decode all files at once, however slowly a query takes their rows."""
-
-    parts: Sequence[ds.Dataset]
-
-    def scanner(self, **options: Any) -> Any:  # noqa: ANN401 - those of Arrow
-        if len(self.parts) <= 1:
-            return super().scanner(**options)
-        batches = (batch for part in self.parts for batch in part.to_batches(**options))
-        reader = pa.RecordBatchReader.from_batches(self.parts[0].scanner(**options).projected_schema, batches)
-        return SimpleNamespace(to_reader=lambda: reader)  # a real scanner would read ahead again
+_AT_A_TIME: Final = 16  # files that are fetched from a bucket
 
 
-def segments_dataset(place: str, storage: Storage, snapshot: Snapshot) -> ds.Dataset:
-    """Return the rows of the snapshot's segments, with their partition. Some may be of other flags."""
-    file_system = _file_system(place, storage, snapshot)
-    arrow = ds.IpcFileFormat()
-    paths = _fetch_shared(storage, snapshot)
+def _as_list(field: pa.Field) -> pa.Field:
+    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs an entry."""
+    kind = field.type
+    return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
 
-    fragments = []
-    for manifest, segment in snapshot.segments:
-        constants = ds.field("partition") == manifest.partition
-        if snapshot.flag and segment.name in paths and (own := _extract(segment, paths[segment.name], snapshot.flag)):
-            fragments.append(arrow.make_fragment(own, partition_expression=constants))
+
+_SCHEMA: Final = pa.schema([pa.field("partition", pa.int32()), *map(_as_list, EVENT)])
+
+
+class OpenSegments(ds.InMemoryDataset):  # type: ignore[misc]
+    """The rows of a snapshot's segments, with their partition. Some may be of other flags.
+
+    A batch is read when the query asks for it. Arrow's own data sets read ahead, however slowly a query takes rows.
+    """
+
+    def __init__(self, storage: Storage, snapshot: Snapshot) -> None:
+        super().__init__(_SCHEMA.empty_table())
+        self._storage = storage
+        self._segments = snapshot.segments
+        self._extracts = _extract_flag(storage, snapshot)
+
+    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
+        """Return what has a reader of these columns and rows."""
+        schema = pa.schema(map(_SCHEMA.field, columns or _SCHEMA.names))
+        if filter is None:
+            batches = self._read(schema)
         else:
-            file_format = ds.ParquetFileFormat() if version_1.wrote(segment.name) else arrow
-            fragments.append(file_format.make_fragment(segment.name, file_system, constants))
+            batches = (batch.filter(filter).select(schema.names) for batch in self._read(_SCHEMA))
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, batches))
 
-    # As texts, since DuckDB would read the dictionary of the first file for all others.
-    schema = pa.schema([pa.field("partition", pa.int32()), *map(_as_list, utf8(EVENT))])
-    dataset = _Segments(fragments, schema, arrow, file_system)
-    rows_so_far = accumulate(segment.rows for _, segment in snapshot.segments)
-    parts = groupby(zip(fragments, rows_so_far, strict=True), key=lambda pair: pair[1] // _ROWS_AHEAD)
-    dataset.parts = [ds.FileSystemDataset([each for each, _ in part], schema, arrow, file_system) for _, part in parts]
-    return dataset
+    def _read(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+        names = [name for name in schema.names if name != "partition"] or ["offset"]
+        for partition, read in self._batches():
+            rows = read(names)
+            rows = rows.append_column("partition", pa.repeat(pa.scalar(partition, pa.int32()), len(rows)))
+            yield pa.RecordBatch.from_arrays([rows[field.name].view(field.type) for field in schema], schema=schema)
+
+    def _batches(self) -> Iterator[tuple[int, Batch]]:
+        for first in range(0, len(self._segments), _AT_A_TIME):
+            some = self._segments[first : first + _AT_A_TIME]
+            places = parallel(self._place, (segment for _, segment in some))
+            for (manifest, segment), place in zip(some, places, strict=True):
+                yield from ((manifest.partition, read) for read in stored(segment, place).batches)
+
+    def _place(self, segment: SegmentRef) -> str | pa.BufferReader:
+        extract = self._extracts.get(segment.name)
+        return self._storage.source(segment) if extract is None else pa.BufferReader(extract)
 
 
-def _fetch_shared(storage: Storage, snapshot: Snapshot) -> dict[str, str]:
-    """Return the local paths of the segments that the snapshot's flag shares with other flags, by name."""
+def _extract_flag(storage: Storage, snapshot: Snapshot) -> dict[str, pa.Buffer | None]:
+    """Return by name what `_extract` gives for the segments that the snapshot's flag shares with other flags."""
     if snapshot.flag is None:
         return {}
-    shared = {segment.name: segment for _, segment in snapshot.segments if len(segment.flags) > 1}
+    shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1]
     try:
-        return dict(zip(shared, parallel(storage.source, shared.values()), strict=True))
+        paths = parallel(storage.source, shared)
     except FileNotFoundError:
-        raise missing_error(storage, [*shared]) from None
+        raise missing_error(storage, [segment.name for segment in shared]) from None
+    return {segment.name: _extract(segment, path, snapshot.flag) for segment, path in zip(shared, paths, strict=True)}
 
 
 def _extract(segment: SegmentRef, path: str, flag: str) -> pa.Buffer | None:
@@ -84,23 +93,8 @@ def _extract(segment: SegmentRef, path: str, flag: str) -> pa.Buffer | None:
     if 4 * sum(mask.true_count for mask in masks) > segment.rows:
         return None
 
-    schema = utf8(EVENT)
     pieces = [read(EVENT.names).filter(mask) for read, mask in zip(batches, masks, strict=True) if mask.true_count]
     buffer = pa.BufferOutputStream()
-    with pa.ipc.new_file(buffer, schema, options=_COMPRESSED) as file:
-        file.write_table(pa.Table.from_batches([piece.cast(schema) for piece in pieces], schema).combine_chunks())
+    with pa.ipc.new_file(buffer, EVENT, options=_COMPRESSED) as file:
+        file.write_table(pa.Table.from_batches(pieces, EVENT).unify_dictionaries().combine_chunks())
     return buffer.getvalue()
-
-
-def _file_system(place: str, storage: Storage, snapshot: Snapshot) -> FileSystem:
-    if not is_bucket(place):
-        return SubTreeFileSystem(place, LocalFileSystem())
-    from sinks.storage.bucket_files import FetchedFiles  # noqa: PLC0415 - an extra
-
-    return PyFileSystem(FSSpecHandler(FetchedFiles(storage, (segment for _, segment in snapshot.segments))))
-
-
-def _as_list(field: pa.Field) -> pa.Field:
-    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs an entry."""
-    kind = field.type
-    return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field

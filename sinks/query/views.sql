@@ -36,17 +36,6 @@ CREATE TABLE retention (flag_key VARCHAR, events_since TIMESTAMPTZ, facts_since 
 -- A row is the name of events without a flag of which some were deleted because of their age.
 CREATE TABLE source.deleted_names (kind VARCHAR, name VARCHAR);
 
--- A row is a range of offsets that Kafka returns no record for.
-CREATE TABLE source.undelivered (
-    topic VARCHAR, "partition" INTEGER, first_offset BIGINT, next_offset BIGINT, generation INTEGER
-);
-
--- A row is a range of offsets whose records were removed on purpose.
-CREATE TABLE source.removed AS FROM source.undelivered;
-
--- A row is a range of offsets in a gap.
-CREATE TABLE source.lost AS FROM source.undelivered;
-
 -- A row is a version of a contract, with its epoch and who takes part. The newest version of a flag is its last row.
 CREATE TABLE source.contracts (
     flag_key VARCHAR, epoch BIGINT, contract_version VARCHAR, experiment_key VARCHAR, "text" VARCHAR,
@@ -70,28 +59,39 @@ SELECT kept.*, contracts.epoch
 FROM source.facts AS kept
 LEFT JOIN source.contracts USING (contract_version);
 
--- The value of a key in a list of entries.
-CREATE MACRO source.value_of(entries, name) AS list_filter(entries, lambda entry: entry.key = name)[1].value;
+-- The value of a key in a list of entries. DuckDB lists the keys once for all lookups of a query outside of CASE.
+CREATE MACRO source.value_of(entries, name) AS
+entries[list_position(list_transform(entries, lambda entry: entry.key), name)].value;
+
+-- A row is a block of 64 offsets, with a bit for each whose record is in the tables and may still be in a segment. A
+-- join with blocks stays in the processor's cache.
+CREATE VIEW source.decided AS
+WITH decided AS (
+    SELECT generation, topic, partition, "offset"
+    FROM events WHERE "offset" >= getvariable('first_live_offset') AND event_time >= getvariable('first_live_time')
+    UNION ALL
+    SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
+)
+SELECT
+    hash(generation, topic, partition) AS log, "offset" >> 6 AS block, bit_or(1::UBIGINT << ("offset" & 63)::UBIGINT) AS bits
+FROM decided
+GROUP BY ALL;
 
 -- A row is a record that was read and is not decided yet. Segments also hold records that were decided after they were
 -- written; those are in the tables. Maps are lists of entries here, which is faster by far. `partition` is the one that
 -- will decide the event; one of an earlier generation may have been read in another, its `record_partition`.
 CREATE VIEW source.open_events AS
-WITH decided AS (
-    SELECT hash(generation, topic, partition) AS log, "offset"
-    FROM events WHERE "offset" >= getvariable('first_live_offset') AND event_time >= getvariable('first_live_time')
-    UNION ALL
-    SELECT hash(generation, topic, partition), "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
-),
-positioned AS (
+WITH positioned AS (
     SELECT
         * EXCLUDE (origin_generation, origin_partition),
         coalesce(origin_generation, getvariable('generation')) AS generation,
         coalesce(origin_partition, partition) AS record_partition
     FROM source.segments
 )
+SELECT positioned.*
 FROM positioned
-ANTI JOIN decided ON decided."offset" = positioned."offset" AND log = hash(generation::INTEGER, topic, record_partition);
+LEFT JOIN source.decided ON block = "offset" >> 6 AND log = hash(generation::INTEGER, topic, record_partition)
+WHERE coalesce(bits >> ("offset" & 63)::UBIGINT & 1, 0) = 0;
 
 -- A row is the same, as people read it.
 CREATE VIEW open_events AS
@@ -123,7 +123,9 @@ WHERE reason <> 'duplicate' AND kind IS NOT NULL;
 CREATE VIEW source.records AS
 WITH keyless AS (
     -- Formats 1 and 2 stored no duplicate key, so a later copy of such a row is recognised by its content.
-    SELECT flag_key, unit_id, kind, event, variation, event_time FROM events WHERE checksum IS NULL
+    SELECT flag_key, unit_id, kind, event, variation, event_time
+    FROM events
+    WHERE checksum IS NULL AND getvariable('has_keyless') IS NOT FALSE
 ),
 without_fact AS (
     FROM source.open_events
@@ -165,65 +167,6 @@ WHERE kind = 'exposure';
 CREATE VIEW open_units AS
 SELECT * REPLACE (coalesce(map_from_entries(attributes), MAP {}) AS attributes)
 FROM ($open_units);
-
--- A row is an offset and its fate. Offsets that no committed manifest covers are left out: a worker may be writing them.
-CREATE VIEW account_offsets AS
-WITH fates AS (
-    SELECT generation, topic, partition, "offset", 'joined' AS fate, CAST(NULL AS VARCHAR) AS reason FROM events
-    UNION ALL
-    SELECT generation, topic, partition, "offset", 'unjoined', reason FROM unjoined
-    UNION ALL
-    SELECT generation, topic, partition, "offset", 'refused', reason FROM refused
-    UNION ALL
-    SELECT generation, topic, partition, "offset", 'by_unit', NULL FROM unit_events
-    UNION ALL
-    SELECT generation, topic, partition, "offset", 'open', NULL FROM open_events
-    UNION ALL
-    SELECT generation, topic, partition, unnest(range(first_offset, next_offset)), 'undelivered', NULL FROM source.undelivered
-    UNION ALL
-    SELECT generation, topic, partition, unnest(range(first_offset, next_offset)), 'removed', NULL FROM source.removed
-    UNION ALL
-    SELECT generation, topic, partition, unnest(range(first_offset, next_offset)), 'lost', NULL FROM source.lost
-)
-SELECT fates.topic, fates.partition, fates."offset", fates.fate, fates.reason, fates.generation
-FROM fates
-JOIN source.logs USING (generation, topic, partition)
-WHERE fates."offset" >= logs.first_offset AND fates."offset" < logs.next_offset;
-
--- A row is a topic and partition of a generation: how many of its offsets have each fate, and how many have none.
-CREATE VIEW account AS
-WITH removed AS (
-    -- These may be most of all offsets, so they are not listed one by one.
-    SELECT generation, topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.removed GROUP BY ALL
-),
-lost AS (
-    SELECT generation, topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.lost GROUP BY ALL
-),
-others AS (
-    FROM account_offsets WHERE fate <> 'removed' AND fate <> 'lost'
-)
-SELECT
-    logs.topic,
-    logs.partition,
-    logs.first_offset,
-    logs.next_offset,
-    count(*) FILTER (fate = 'joined') AS joined,
-    $unjoined,
-    $refused,
-    count(*) FILTER (fate = 'by_unit') AS by_unit,
-    count(*) FILTER (fate = 'undelivered') AS undelivered,
-    count(*) FILTER (fate = 'open') AS open,
-    coalesce(removed.offsets, 0) AS removed,
-    logs.next_offset - logs.first_offset - count(fate) - coalesce(removed.offsets, 0) - coalesce(lost.offsets, 0)
-        AS unaccounted,
-    coalesce(lost.offsets, 0) AS lost,
-    logs.generation
-FROM source.logs
-LEFT JOIN others USING (generation, topic, partition)
-LEFT JOIN removed USING (generation, topic, partition)
-LEFT JOIN lost USING (generation, topic, partition)
-GROUP BY logs.generation, logs.topic, logs.partition, logs.first_offset, logs.next_offset, removed.offsets, lost.offsets
-ORDER BY logs.generation, logs.topic, logs.partition;
 
 -- A row is a version of a contract: its epoch, and how many facts follow it.
 CREATE VIEW contracts AS

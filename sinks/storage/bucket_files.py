@@ -5,13 +5,12 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
-import pyarrow as pa
 from fsspec import AbstractFileSystem
 from fsspec.spec import AbstractBufferedFile
 from fsspec.utils import glob_translate
 
 from sinks.storage.bucket import client_of, faults
-from sinks.storage.protocol import Storage, StoredFile
+from sinks.storage.protocol import StoredFile
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -99,24 +98,6 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
             with faults("read", path):
                 self._listed[path] = self.store.head(self.name(path))
         return self._listed[path]
-
-
-class FetchedFiles(AbstractFileSystem):  # type: ignore[misc]
-    """Files of a storage by name, each fetched whole when it is opened."""
-
-    cachable = False
-
-    def __init__(self, storage: Storage, files: Iterable[StoredFile]) -> None:
-        super().__init__()
-        self._storage = storage
-        self._files = {file.name: file for file in files}
-
-    def info(self, path: str, **_: object) -> dict[str, Any]:
-        """Return what pyarrow asks of a file before it reads it."""
-        return {"name": path, "size": self._files[path].size, "type": "file"}
-
-    def open(self, path: str, **_: object) -> pa.OSFile:
-        return pa.OSFile(self._storage.source(self._files[path]))
 
 
 class _File(AbstractBufferedFile):  # type: ignore[misc]

@@ -548,3 +548,21 @@ def test_reading_writes_nothing_into_the_lake(lake: _Lake) -> None:
     before = {place: place.stat().st_mtime_ns for place in lake.root.rglob("*")}
     lake.ask("SELECT * FROM account")
     assert {place: place.stat().st_mtime_ns for place in lake.root.rglob("*")} == before
+
+
+def test_each_segment_is_read_with_its_own_dictionaries(lake: _Lake) -> None:
+    names = ["a", "b", "c"]
+    rows = [events({"variation": name, "offset": number}) for number, name in enumerate(names)]
+    lake.commit(segments=tuple(segment_of(lake.storage, own, stamp(seq)) for seq, own in enumerate(rows, 1)))
+    assert lake.ask('SELECT variation FROM open_events ORDER BY "offset"') == [(name,) for name in names]
+
+
+def test_a_changed_segment_is_damage(lake: _Lake) -> None:
+    segment = segment_of(lake.storage, events({}), stamp())
+    lake.commit(segments=(segment,))
+    (lake.root / segment.name).write_bytes(bytes(segment.size))
+    with (
+        pytest.raises(DamagedFile, match=r"^segments/\S+ [^\n]*restore it[^\n]*$"),
+        reading(lake.root, lambda connection: connection.sql("FROM open_events").to_arrow_table()),
+    ):
+        pass
