@@ -11,6 +11,8 @@ if TYPE_CHECKING:
 
     from contracts.flags import Contract
 
+    Floats = npt.NDArray[np.float64]
+
 _FEWEST_UNITS: Final = 20
 _FEWEST_VALUES: Final = 100
 _PILOT: Final = 5_000  # values that say roughly where a quantile is
@@ -87,12 +89,8 @@ def boundary(count: int, tuned_to: int, alpha: float) -> float:
 
 
 def quantile_limits(
-    values: "npt.NDArray[np.float64]",
-    weights: "npt.NDArray[np.float64]",
-    quantile: float,
-    effective_size: float,
-    errors: "npt.NDArray[np.float64]",
-) -> "npt.NDArray[np.float64]":
+    values: "Floats", weights: "Floats | None", quantile: float, effective_size: float, errors: "Floats"
+) -> "Floats":
     """Return the confidence limits of a quantile at so many standard errors; at 0, the quantile itself.
 
     They are order statistics, so they follow a long tail, and a jump between few distinct values such as ratings.
@@ -105,36 +103,36 @@ def quantile_limits(
     return weighted_quantile(values, weights, shares.clip(0, 1))
 
 
-def weighted_quantile(
-    values: "npt.NDArray[np.float64]", weights: "npt.NDArray[np.float64]", quantiles: "npt.NDArray[np.float64]"
-) -> "npt.NDArray[np.float64]":
-    """Return quantiles of weighted values. With equal weights they are interpolated, as by SQL's `quantile_cont`."""
-    is_unweighted = weights.min() == weights.max()
-    count, total = len(values), weights.sum()
-    is_near, is_below = _near(values, weights, quantiles)
-    values, near_weights = values[is_near], weights[is_near]
+def weighted_quantile(values: "Floats", weights: "Floats | None", quantiles: "Floats") -> "Floats":
+    """Return quantiles of weighted values. With equal or no weights they are interpolated, as by `quantile_cont`."""
+    if weights is not None and weights.min() == weights.max():
+        weights = None
+    near, below = _near(values, weights, quantiles)
 
-    if is_unweighted:
-        places = quantiles * (count - 1) - np.count_nonzero(is_below)
-        return np.asarray(np.interp(places, np.arange(len(values)), np.sort(values)))
-    order = np.argsort(values)
-    weight_so_far = np.einsum("i,i", weights, is_below) + np.cumsum(near_weights[order])
-    places = np.searchsorted(weight_so_far, quantiles * total * (1 - 1e-12))
-    return np.asarray(values[order[places.clip(max=len(order) - 1)]])
+    if weights is None:
+        ordered = np.sort(values[near])
+        return np.asarray(np.interp(quantiles * (len(values) - 1) - below, np.arange(len(ordered)), ordered))
+    order = np.argsort(values[near])
+    places = np.searchsorted(below + np.cumsum(weights[near][order]), quantiles * weights.sum() * (1 - 1e-12))
+    return np.asarray(values[near][order[places.clip(max=len(order) - 1)]])
 
 
 def _near(
-    values: "npt.NDArray[np.float64]", weights: "npt.NDArray[np.float64]", quantiles: "npt.NDArray[np.float64]"
-) -> "tuple[npt.NDArray[np.bool_], npt.NDArray[np.bool_]]":
-    """Return which values must be sorted to find the quantiles, and which are below these. Saves 80% of the time."""
+    values: "Floats", weights: "Floats | None", quantiles: "Floats"
+) -> "tuple[npt.NDArray[np.intp] | slice, float]":
+    """Return which values must be sorted to find the quantiles, and the weight below these. Saves 80% of the time."""
+
+    def weight_of(is_counted: "npt.NDArray[np.bool_]") -> float:
+        return float(np.count_nonzero(is_counted) if weights is None else np.einsum("i,i", weights, is_counted))
+
     if len(values) > 10 * _PILOT:
         pilot = np.random.default_rng(0).integers(len(values), size=_PILOT)  # evenly spaced rows may meet a rhythm
         limits = np.array([quantiles.min() - _SLACK, quantiles.max() + _SLACK]).clip(0, 1)
-        low, high = weighted_quantile(values[pilot], weights[pilot], limits)
+        low, high = weighted_quantile(values[pilot], None if weights is None else weights[pilot], limits)
         is_below, is_above = values < low, values > high
 
-        total = weights.sum()
-        below, above = (np.einsum("i,i", weights, is_outside) / total for is_outside in (is_below, is_above))
-        if below + _SLACK / 10 < quantiles.min() and quantiles.max() < 1 - above - _SLACK / 10:
-            return ~(is_below | is_above), is_below
-    return np.ones(len(values), bool), np.zeros(len(values), bool)
+        total = len(values) if weights is None else weights.sum()
+        below, above = weight_of(is_below), weight_of(is_above)
+        if below / total + _SLACK / 10 < quantiles.min() and quantiles.max() < 1 - above / total - _SLACK / 10:
+            return np.flatnonzero(~(is_below | is_above)), below
+    return slice(None), 0.0

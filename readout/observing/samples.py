@@ -8,7 +8,6 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from contracts.comparison import Arm, quantile_limits, weighted_quantile
 from readout.observed import Pair, Sample
@@ -90,9 +89,7 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if values.calls is None:
         ladder = _ladder(total, weights, quantile, _effective_size(weights))
     else:
-        is_slice = isinstance(rows, slice) and has_value.all()  # which copies nothing
-        calls = values.calls[rows] if is_slice else values.calls.take(np.arange(len(values.total))[rows][has_value])
-        ladder = _ladder_of_calls(calls, weights, quantile)
+        ladder = _ladder_of_calls(*_calls_of(values.calls, rows, has_value), weights, quantile)
     arm = _quantile_arm(ladder, weights)
     return replace(sample, arm=arm, ladder=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
 
@@ -143,17 +140,23 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
     return Arm(count, *np.nan_to_num([value, squared_error * count]).tolist())
 
 
-def _ladder(values: Floats, weights: Floats, quantile: float, effective_size: float) -> list[float]:
+def _ladder(values: Floats, weights: Floats | None, quantile: float, effective_size: float) -> list[float]:
     """Return the order statistics that are the confidence limits of a quantile."""
     return [*quantile_limits(values, weights, quantile, effective_size, _ERRORS).tolist()]
 
 
-def _ladder_of_calls(calls: pa.ListArray, weights: Floats, quantile: float) -> list[float]:
+def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Floats, Integers]:
+    """Return the single values of those of the rows that have a value, and how many each has."""
+    units = np.arange(len(calls))[rows][has_value]
+    offsets = calls.offsets.to_numpy()
+    size = offsets[units + 1] - offsets[units]
+    adjacent = calls.values.to_numpy()[offsets[units[0]] : offsets[units[-1] + 1]]  # which copies nothing
+    return adjacent if len(adjacent) == size.sum() else calls.take(units).flatten().to_numpy(), size
+
+
+def _ladder_of_calls(values: Floats, size: Integers, weights: Floats, quantile: float) -> list[float]:
     """Return the same over single calls. Those of one unit are alike, so they count as fewer."""
-    values = calls.flatten().to_numpy()
-    size = pc.list_value_length(calls).to_numpy()
-    is_even = weights.min() == weights.max()  # as with one period; then the weights of calls take no memory
-    call_weights = np.broadcast_to(weights[:1], len(values)) if is_even else np.repeat(weights, size)
+    call_weights = None if weights.min() == weights.max() else np.repeat(weights, size)  # equal in a single period
     estimate = weighted_quantile(values, call_weights, np.array(quantile))
 
     calls_below = np.add.reduceat(values <= estimate, np.cumsum(size) - size, dtype=np.int32)
@@ -161,7 +164,7 @@ def _ladder_of_calls(calls: pa.ListArray, weights: Floats, quantile: float) -> l
     effective_size = _effective_size(weights)
     if below and below.variance:
         independent = below.value * (1 - below.value) / (below.variance / below.count)
-        effective_size = min(independent, _effective_size(call_weights))
+        effective_size = min(independent, len(values) if call_weights is None else _effective_size(call_weights))
     return _ladder(values, call_weights, quantile, effective_size)
 
 

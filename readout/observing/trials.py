@@ -179,9 +179,12 @@ def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:
     if span is None or not sampler.cohort.is_concurrent:
         return
     points = _FEW_POINTS if sum(map(len, groups)) > _LARGE else _POINTS
+    due = [len(values.is_due) - int(values.is_due[::-1].argmax()) for values in sampler.values]  # none after these
+    pair_of = cache(lambda *counts: sampler.pair([slice(count) for count in counts]))
     for number in range(1, points):
         until = span.since + span.length * number // points
-        yield Point(to_datetime(until), sampler.pair([group.rows_in(Span(0, until)) for group in groups]))
+        entered = (group.rows_in(Span(0, until)).stop for group in groups)
+        yield Point(to_datetime(until), pair_of(*map(min, entered, due)))
     yield Point(to_datetime(span.until), overall)
 
 

@@ -70,7 +70,7 @@ SELECT
     time,
     hash(owner, copy) AS copy,
     {{ codes.position("variation", variations) }} AS variation,
-    if(is_excluded, 0, {{ codes.bits_of_spans(query.scopes.values()) }})::UTINYINT AS scopes,
+    CASE WHEN is_excluded THEN 0 {% for until, bits in query.scope_bits %}WHEN time < {{ until }} THEN {{ bits }} {% endfor %}ELSE 0 END::UTINYINT AS scopes,
     {{ codes.is_during(offline) }} AS is_offline,
     fallback_used IS TRUE AS fell_back,
     failed IS TRUE AS failed,

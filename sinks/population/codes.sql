@@ -10,11 +10,6 @@ CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.
 (false{% for span in spans %} OR time BETWEEN {{ span.since }} AND {{ span.until - 1 }}{% endfor %})
 {%- endmacro %}
 
-{# A bit for each list of spans that contains `time`. #}
-{% macro bits_of_spans(lists) -%}
-(0{% for spans in lists %} + {{ 2 ** loop.index0 }} * {{ is_during(spans) }}::INTEGER{% endfor %})
-{%- endmacro %}
-
 {# A bit for each of the names that a list contains. #}
 {% macro bits_of_names(list, names) -%}
 (0{% for name in names %} + if(list_contains({{ list }}, {{ name | literal }}), {{ 2 ** loop.index0 }}, 0){% endfor %})::UTINYINT

@@ -7,49 +7,56 @@ WITH online_calls AS NOT MATERIALIZED (
     FROM calls
     WHERE NOT is_offline
 ),
-openers AS (
-    -- A row is the first call of a unit in a combination of scopes.
-    SELECT * EXCLUDE (place), hash(place) AS entry, time AS entered_at
+first_calls AS (
+    -- A row is the first call of a unit in a variation and a combination of scopes.
     FROM online_calls
-    SEMI JOIN (SELECT min(place) AS place FROM online_calls WHERE scopes > 0 GROUP BY unit, scopes) USING (place)
+    SEMI JOIN (SELECT min(place) AS place FROM online_calls GROUP BY unit, variation, scopes) USING (place)
+),
+pasts AS (
+    -- A row is one of these, with the scopes that its unit was in before, and the variations that it has met by the end
+    -- of the longest metric window.
+    SELECT
+        first_calls.place,
+        bit_or(if(others.place < first_calls.place, others.scopes, 0::UTINYINT)) AS earlier_scopes,
+        bit_or(1::BIGINT << others.variation % 63) AS variations_met
+    FROM first_calls
+    JOIN first_calls AS others ON others.unit = first_calls.unit AND others.time < first_calls.time + {{ windows | max }}
+    GROUP BY ALL
+),
+entries AS (
+    -- A row is a call that is its unit's first in any scope.
+    SELECT
+        hash(place) AS entry, unit, time AS entered_at, variation, scopes & ~earlier_scopes AS scopes, variations_met,
+        COLUMNS('^(partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id)$')
+    FROM first_calls
+    JOIN pasts USING (place)
+    WHERE first_calls.scopes & ~earlier_scopes > 0
 ),
 paired_calls AS (
-    -- A row is a call of an opener's unit: an earlier one, or one within the longest metric window.
-    SELECT
-        online_calls.*, entry, online_calls.variation <> openers.variation AS has_crossed,
-        online_calls.time - entered_at AS age, age >= 0 AS is_within
+    -- A row is a call within the longest metric window of an entry.
+    SELECT online_calls.*, entry, online_calls.variation <> entries.variation AS has_crossed, time - entered_at AS age
     FROM online_calls
-    JOIN openers USING (unit)
-    WHERE age < {{ windows | max }}
+    JOIN entries USING (unit)
+    WHERE age >= 0 AND age < {{ windows | max }}
 ),
 histories AS (
-    -- A row is an opener, with what became of these calls.
+    -- A row is an entry, with what became of these calls.
     SELECT
         entry,
-        bit_or(if(is_within, 0::UTINYINT, scopes)) AS earlier_scopes,
-        bit_or(1::BIGINT << variation % 63) AS variations_met,
-        count(nullif(is_within, false))::INTEGER AS calls,
-        count(nullif(is_within AND (failed OR cancelled), false))::INTEGER AS unanswered,
-        count(nullif(is_within AND fell_back, false))::INTEGER AS fallbacks,
+        count(*)::INTEGER AS calls,
+        sum((failed OR cancelled)::INTEGER)::INTEGER AS unanswered,
+        sum(fell_back::INTEGER)::INTEGER AS fallbacks,
+        fallbacks > 0 AS fallback,
         (max(age) // 1000000)::INTEGER AS active_seconds,
-        bool_or(is_within AND failed) AS failed,
-        bool_or(is_within AND cancelled) AS cancelled,
-        bool_or(is_within AND has_drifted) AS route_drift,
-        bool_or(is_within AND has_crossed) AS crossover
+        bool_or(failed) AS failed,
+        bool_or(cancelled) AS cancelled,
+        bool_or(has_drifted) AS route_drift,
+        bool_or(has_crossed) AS crossover
         {% for route, window in routes_and_windows %}
-        , avg(if(is_within AND age < {{ window }}, 100 * (routes >> {{ route }} & 1), NULL)::FLOAT)::UTINYINT AS ran_{{ route }}_{{ window }}
+        , avg(if(age < {{ window }}, 100 * (routes >> {{ route }} & 1), NULL)::FLOAT)::UTINYINT AS ran_{{ route }}_{{ window }}
         {% endfor %}
     FROM paired_calls
     GROUP BY entry
-),
-entries AS (
-    -- A row is an opener that is its unit's first call in any scope.
-    SELECT
-        histories.*, fallbacks > 0 AS fallback, unit, entered_at, variation, scopes & ~earlier_scopes AS scopes, partition,
-        COLUMNS('^(segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id)$')
-    FROM openers
-    JOIN histories USING (entry)
-    WHERE openers.scopes & ~earlier_scopes > 0
 ),
 aftermaths AS (
     -- A row is the time from a call during an outage to the next call of its unit. Events in it are taken for
@@ -90,7 +97,7 @@ measurements AS (
     GROUP BY entry
 )
 SELECT
-    * EXCLUDE (entry, earlier_scopes, variations_met)
+    * EXCLUDE (entry, variations_met)
     REPLACE (answered IS TRUE AS answered, variation_mismatch IS TRUE AS variation_mismatch)
     {% if query.unit %}
     , (SELECT count(DISTINCT assigned_id) FROM online_calls WHERE online_calls.unit = entries.unit) AS members
@@ -99,4 +106,5 @@ SELECT
     , ARRAY(SELECT [since, until] FROM aftermaths) AS aftermaths
     {% endif %}
 FROM entries
+JOIN histories USING (entry)
 LEFT JOIN measurements USING (entry)

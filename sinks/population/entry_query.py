@@ -56,6 +56,13 @@ class EntryQuery:
     only: str | None = None
     """The ID of a unit, to read no others."""
 
+    @property
+    def scope_bits(self) -> Iterator[tuple[int, int]]:
+        """Each time at which a scope begins or ends, with a bit for each scope that lasts until then."""
+        for time in sorted({time for spans in self.scopes.values() for span in spans for time in span}):
+            lasts = (any(span.since < time <= span.until for span in spans) for spans in self.scopes.values())
+            yield time, sum(1 << number for number, is_lasting in enumerate(lasts) if is_lasting)
+
 
 @dataclass(frozen=True)
 class EntryReader:
