@@ -256,7 +256,7 @@ class Comparison(Detector[ComparisonRule]):
             flag=literal(signal.flag_key),
             is_read=is_read_sql(metric),
             reading=reading_sql(metric),
-            aggregate=aggregated(metric.aggregate, "readings.value"),
+            aggregate=aggregated(metric.aggregate, "readings.value", "hash(readings)"),
             value=value if metric.missing is None else f"coalesce({value}, {metric.missing})",
             earliness=ALLOWED_EARLINESS // 1_000_000,
             is_in_window=is_in_window_sql(metric, "entered"),

@@ -13,7 +13,7 @@ from contracts.durations import DAY, MINUTE
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from signals.detector import HASHES
 from signals.readings import is_in_window
-from signals.windows import NEVER, Floats, Sightings, aggregates_so_far
+from signals.windows import NEVER, Floats, Sightings, aggregates_so_far, tiebreaks
 from sinks.formats.arrays import Integers, is_first
 
 EXPOSED: Final = np.nan
@@ -104,9 +104,9 @@ def _in_order(seen: Sightings) -> Sightings:
     """Return the events by unit and time, without copies. Readings follow an exposure whose clock is a little ahead."""
     is_exposure = np.isnan(seen.value)
     time = seen.time - is_exposure * ALLOWED_EARLINESS
-    value = np.where(is_exposure, -np.inf, seen.value)
-    order = np.lexsort((value, time, seen.unit))
-    return seen.at(order[is_first(seen.unit[order], time[order], value[order])])
+    tiebreak = np.where(is_exposure, 0, tiebreaks(seen))
+    order = np.lexsort((tiebreak, time, seen.unit))
+    return seen.at(order[is_first(seen.unit[order], time[order], tiebreak[order])])
 
 
 def _entering_rows(seen: Sightings, metric: Metric) -> Integers:

@@ -308,7 +308,7 @@ class MetricBound(RateDetector[MetricRule]):
 
     def affected(self, signal: Signal) -> tuple[str, str]:
         metric, reading = self.metric, reading_sql(self.contract.metric(self.rule.metric))
-        value, which = aggregated(metric.aggregate, "value"), is_read_sql(metric)
+        value, which = aggregated(metric.aggregate, "value", "hash(readings)"), is_read_sql(metric)
         harm = "value" if self.is_upper else "-value"
         if metric.kind != "mean":
             value += f" {'>' if self.is_upper else '<'} {_HALF if metric.kind == 'proportion' else self.bound}"

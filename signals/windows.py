@@ -24,6 +24,8 @@ NEVER: Final = 2**62
 _HASH_BITS: Final = 32
 """More than those of the hash of a unit."""
 
+_MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # of Fibonacci hashing
+
 
 @dataclass(frozen=True, slots=True)
 class Sightings:
@@ -69,8 +71,17 @@ def by_unit(seen: Sightings) -> Sightings:
 
 def each_once(seen: Sightings) -> Sightings:
     """Return the events sorted as by `by_unit`, without copies: an event that is sent again has its time and value."""
-    seen = by_unit(seen.at(np.argsort(seen.value, kind="stable")))  # so that copies are neighbours
+    seen = by_unit(seen.at(np.argsort(tiebreaks(seen), kind="stable")))
     return seen.at(is_first(seen.variation, seen.unit, seen.time, seen.value))
+
+
+def tiebreaks(seen: Sightings) -> npt.NDArray[np.uint64]:
+    """Return a hash of each event. It orders those of one time without favouring a value, and copies side by side."""
+    mixed = np.zeros(len(seen), np.uint64)
+    for column in (seen.unit, seen.time, seen.value.astype(float)):
+        mixed = (mixed ^ column.view(np.uint64)) * _MIXER
+        mixed ^= mixed >> np.uint64(_HASH_BITS)
+    return mixed * _MIXER
 
 
 def units_seen(seen: Sightings, window: int, aggregate: Aggregate) -> tuple[Sightings, Integers]:

@@ -104,14 +104,14 @@ def needs_every_value(metric: Metric) -> bool:
     return metric.reads == "outcome" and traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
 
 
-def aggregated(aggregate: Aggregate, value: str, tiebreak: str | None = None) -> str:
+def aggregated(aggregate: Aggregate, value: str, tiebreak: str) -> str:
     """Return the aggregate of a column, without rows that have no value.
 
-    `tiebreak` is the column that orders rows of the same time; without it, the greatest value is last.
+    `tiebreak` orders rows of the same time, and must not favour a value.
     """
     match aggregate:
         case "last" | "first":
-            order = f"row(event_time, {tiebreak or value})"
+            order = f"row(event_time, {tiebreak})"
             sql = f"{'arg_max' if aggregate == 'last' else 'arg_min'}({value}, {order})"
         case "any" | "happened":
             sql = f"max(({value} > 0)::DOUBLE)"

@@ -215,3 +215,10 @@ def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_pat
     assert workers.evaluate(83) == []
     workers.serve(84, 200, 42)
     assert len(workers.evaluate(85)) == signals
+
+
+def test_the_last_of_two_outcomes_of_one_time_is_not_the_greater():
+    unit, zeros = np.arange(2_000), np.zeros(2_000, np.int64)
+    seen = together([Sightings(zeros + MINUTE, unit, zeros, zeros + value) for value in (EXPOSED, 0.0, 1.0)])
+    entries = entries_of(seen, replace(detector_of("solved").metric, aggregate="last"))
+    assert 0.45 < entries.values(entries.between(0, DAY), 2 * DAY).mean() < 0.55

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from signals.windows import STEP, Sightings, by_unit, counted, surprise, units_seen
+from signals.windows import STEP, Sightings, by_unit, counted, each_once, surprise, units_seen
 
 AGGREGATES = {
     "any": any,
@@ -64,3 +64,11 @@ def test_the_surprise_is_the_logarithm_of_the_binomial_tail(units: int, affected
     [found] = surprise(np.array([float(units)]), np.array([float(affected)]), share)
     assert found == pytest.approx(-log10(tail), abs=0.02)
     assert found <= -log10(tail) + 1e-9
+
+
+@pytest.mark.parametrize("values", [(0.0, 1.0), (120.0, 4_000.0)])
+def test_the_order_of_events_of_one_time_favours_no_value(values):
+    unit = np.repeat(np.arange(2_000), 4)
+    seen = each_once(Sightings(np.full(8_000, STEP), unit, np.zeros(8_000, np.int64), np.tile(values, 4_000)))
+    assert len(seen) == 4_000
+    assert 0.45 < np.mean(seen.value[1::2] == values[1]) < 0.55
