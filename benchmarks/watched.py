@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from mode.threads import WorkerThread
 
-from cli.main import main as evidence
+from cli.main import command as evidence
 
 MOMENT_S: Final = 0.001
 """Interval of the moments for which it is measured how long a callback that becomes due has to wait."""

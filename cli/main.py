@@ -4,10 +4,7 @@ Each is a function or a `typer.Typer` in a module of its own, imported when the 
 takes 0.3 s, and would take 1.4 s if it imported them all.
 """
 
-import os
 import sys
-from importlib import import_module
-from importlib.metadata import version
 from typing import Annotated, Any, Final, NamedTuple
 
 import typer
@@ -15,7 +12,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli import former
 from cli.console import errors, print_any_character, say
-from operations.memory import without_collector
+from cli.startup import import_command, trim_libraries
 
 
 class Listed(NamedTuple):
@@ -63,9 +60,14 @@ _GROUPS: Final = {
 COMMANDS: Final = {name: listed for group in _GROUPS.values() for name, listed in group.items()}
 
 
+def command() -> None:
+    """Run the command line in a process of its own."""
+    trim_libraries()
+    main()
+
+
 def main() -> None:
     """Run the command line and exit; an error is one line on stderr that says what to do next."""
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing multiplies matrices; NumPy's threads take 0.2 s
     app = typer.Typer(cls=_Commands, add_completion=False, no_args_is_help=True)
     app.callback()(_evidence)
     print_any_character()
@@ -75,16 +77,11 @@ def main() -> None:
     sys.exit(code)
 
 
-command = main
-"""The entry point in scripts that earlier versions installed."""
-
-
 def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name for its type
     """Import a command and return it as typer runs it."""
     if name in former.COMMANDS:
         return typer.main.get_command(former.stand_in(name))
-    with without_collector():
-        app = getattr(import_module(COMMANDS[name].module), COMMANDS[name].name)
+    app = getattr(import_command(COMMANDS[name].module), COMMANDS[name].name)
     if not isinstance(app, typer.Typer):
         function = app
         app = typer.Typer(add_completion=False)
@@ -96,6 +93,8 @@ def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name f
 
 def _print_version(is_asked: bool) -> None:  # noqa: FBT001 - typer calls it
     if is_asked:
+        from importlib.metadata import version  # noqa: PLC0415 - takes 20 ms
+
         say(f"evidence {version('evidence-pipeline')}")
         raise typer.Exit
 
@@ -142,4 +141,4 @@ class _Commands(TyperGroup):
 
 
 if __name__ == "__main__":
-    main()
+    command()

@@ -17,9 +17,9 @@ PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "sig
 def command() -> None:
     """Run the command line and end the process."""
     _import_packages()
-    from cli.main import main  # noqa: PLC0415 - another `cli` may be first until here
+    from cli import main  # noqa: PLC0415 - another `cli` may be first until here
 
-    main()
+    main.command()
 
 
 def _import_packages() -> None:

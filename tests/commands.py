@@ -16,8 +16,7 @@ from pipeline.settings import PREFIX, Settings, describe
 __all__ = ["PYTHONPATH", "environment", "run", "running"]
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
-_TESTS: Final = Path(__file__).resolve().parent
-PYTHONPATH: Final = os.pathsep.join([str(_TESTS.parent), str(_TESTS / "without_pandas")])
+PYTHONPATH: Final = str(Path(__file__).resolve().parents[1])
 TIMEOUT_S: Final = 120.0
 STOP_S: Final = 60.0
 

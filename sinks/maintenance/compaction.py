@@ -23,7 +23,6 @@ from itertools import accumulate
 from tempfile import gettempdir
 from typing import Final
 
-import duckdb
 import pyarrow as pa
 
 from contracts.durations import DAY
@@ -191,6 +190,8 @@ def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> 
 
 
 def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Iterator[pa.Table]:
+    import duckdb  # noqa: PLC0415 - a worker starts without it
+
     schema = TABLES[table]
     config: dict[str, str | int | bool] = {"threads": _THREADS, "memory_limit": memory_limit}
     config |= {"autoinstall_known_extensions": False, "preserve_insertion_order": False}
@@ -206,6 +207,8 @@ def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Itera
 
 @contextmanager
 def _resource_errors(memory_limit: str) -> Iterator[None]:
+    import duckdb  # noqa: PLC0415
+
     try:
         yield
     except duckdb.OutOfMemoryException as error:

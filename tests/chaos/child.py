@@ -27,7 +27,7 @@ import pipeline.worker
 import pipeline.write.checkpoint
 import pipeline.write.producer
 import sinks.storage.local
-from cli.main import main
+from cli.main import command
 from pipeline.clock import Clock
 from pipeline.partition import Partition
 from pipeline.read.consumer import WholeFetchConsumer
@@ -147,4 +147,4 @@ def _inject_faults() -> None:
 
 if __name__ == "__main__":
     _inject_faults()
-    main()
+    command()

@@ -1,0 +1,44 @@
+"""Keeps the start and the exit of a command short. For most commands, they take more CPU time than the work."""
+
+import atexit
+import gc
+import os
+import sys
+from functools import cache
+from importlib import import_module
+from types import ModuleType
+
+from operations.memory import without_collector
+
+
+def trim_libraries() -> None:
+    """Keep NumPy and Arrow from loading what no command uses. Call it before they are imported."""
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing multiplies matrices; NumPy's threads take 0.2 s
+    sys.meta_path.insert(0, _WithoutPandas())
+
+
+@cache
+def import_command(module: str) -> ModuleType:
+    """Import the module of a command, and exempt all that is loaded by then from garbage collection."""
+    with without_collector():
+        imported = import_module(module)
+        gc.freeze()
+    atexit.register(_shorten_exit)
+    return imported
+
+
+def _shorten_exit() -> None:
+    """Spare Python the search of all modules for garbage while it exits: up to 0.3 s."""
+    gc.disable()
+    if "duckdb" in sys.modules:  # it prints a warning if any of its objects is not freed
+        gc.unfreeze()
+    else:
+        gc.freeze()
+
+
+class _WithoutPandas:
+    """Hides pandas, which Arrow imports wherever it is installed: 0.25 s and 35 MB."""
+
+    def find_spec(self, name: str, *_: object) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError("No module named 'pandas'", name=name)
