@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final
 
@@ -42,31 +43,75 @@ NO_EVENTS: Final = Stream(SHAPES["plain"], 0, {"chat.yaml": FLAG})
 DAY: Final = 24 * HOUR
 DAYS: Final = 14
 
-_BINARY: Final = "binary CloudEvents"
-_FRAMED: Final = "a schema ID"
-
 Event = dict[str, Any]
+
+_SCHEMA_ID: Final = b"\0\0\0\0\1"
+_CLOUDEVENT: Final = {"specversion": "1.0", "type": "chat", "source": "/chat", "id": "%(id)s", "time": "%(time)s"}
+_SERVED: Final = json.dumps({"modelRoute": "%(model)s", "promptVersion": "p1", "retrievalProfile": "r1"})
+
+
+@dataclass(frozen=True, slots=True)
+class Spelling:
+    """How a producer writes its records. Texts are templates; one in angle brackets is written without quotes."""
+
+    change: Callable[[Event], object] = lambda event: event
+    prefix: bytes = b""
+    headers: Mapping[str, str] = field(default_factory=dict)
 
 
 def _snake_case(event: Event) -> Event:
     return {re.sub("[A-Z]", lambda letter: f"_{letter[0].lower()}", name): value for name, value in event.items()}
 
 
+def _quoted(event: Event) -> Event:
+    return {name: value.strip("<>") if isinstance(value, str) else value for name, value in event.items()}
+
+
+def _without_defaults(event: Event) -> Event:
+    present = {name: value for name, value in event.items() if name != "fallbackUsed"}
+    return present | {"experimentKey": "", "eventId": None}
+
+
 def _cloudevent(event: Event) -> Event:
-    return {"specversion": "1.0", "type": "chat", "source": "/chat", "id": "%(id)s", "data": event}
+    return _CLOUDEVENT | {"data": event}
 
 
-SPELLINGS: Final[Mapping[str, Callable[[Event], Event]]] = {
-    "plain": lambda event: event,
-    "Unix milliseconds": lambda event: event | {"timestamp": "<%(ms)d>"},
-    "snake_case": _snake_case,
-    "a further text field": lambda event: event | {"service": "chat"},
-    "numbers as strings": lambda event: {name: _quoted(value) for name, value in event.items()},
-    "structured CloudEvents": _cloudevent,
-    _BINARY: lambda event: event,
-    _FRAMED: lambda event: event,
+def _insight(event: Event) -> list[Event]:
+    """Return the event as FeatBit's SDKs send it. A metric there has a single number."""
+    if "modelRoute" in event:
+        route = ("modelRoute", "promptVersion", "retrievalProfile", "fallbackUsed")
+        properties = _quoted({name: event[name] for name in route}) | event["attributes"]
+        served = {"id": "3da96792-debf-4878-905a-c9b5f9178cd0", "value": _SERVED}
+        evaluation = {"featureFlagKey": "chat", "variation": served, "sendToExperiment": True, "timestamp": "<%(ms)d>"}
+        content = {"variations": [evaluation], "metrics": []}
+    else:
+        properties = {name: event[name] for name in ("flagKey", "variation")}
+        origin = {"route": "index/metric", "type": "CustomEvent", "appType": "pythonserverside"}
+        metric = origin | {"eventName": event["event"], "numericValue": event["cost"], "timestamp": "<%(ms)d>"}
+        content = {"variations": [], "metrics": [metric]}
+    listed = [{"name": name, "value": value} for name, value in properties.items()]
+    return [{"user": {"keyId": "%(unit)s", "name": "%(unit)s", "customizedProperties": listed}} | content]
+
+
+SPELLINGS: Final = {
+    "plain": Spelling(),
+    "Unix milliseconds": Spelling(lambda event: event | {"timestamp": "<%(ms)d>"}),
+    "a time with +0000": Spelling(lambda event: event | {"timestamp": "%(time).23s+0000"}),
+    "snake_case": Spelling(_snake_case),
+    "a further text field": Spelling(lambda event: event | {"service": "chat"}),
+    "numbers as strings": Spelling(_quoted),
+    "numbers for strings, a string for a list": Spelling(
+        lambda event: event | {"eventId": "<%(ms)d>", "segments": "web"}
+    ),
+    "empty and omitted fields": Spelling(_without_defaults),
+    "the served value as variation": Spelling(lambda event: event | {"variation": _SERVED}),
+    "a schema ID": Spelling(prefix=_SCHEMA_ID),
+    "a schema ID in a header": Spelling(headers={"__value_schema_id": "\1" + 16 * "a"}),
+    "structured CloudEvents": Spelling(_cloudevent),
+    "structured CloudEvents with a schema ID": Spelling(_cloudevent, _SCHEMA_ID),
+    "binary CloudEvents": Spelling(headers={f"ce_{name}": text for name, text in _CLOUDEVENT.items()}),
+    "FeatBit's insights": Spelling(_insight),
 }
-"""Each changes the template of an event. A value in angle brackets is written without quotes."""
 
 _OWN: Final[Mapping[Kind, Event]] = {
     "exposure": {
@@ -92,7 +137,6 @@ _OWN: Final[Mapping[Kind, Event]] = {
 def call(user: int, ms: int, chance: float, spelling: str = "plain") -> Iterator[Message]:
     """Yield the exposure and the outcome of a call at a time in ms; `chance`, from 0 to 1, determines its values."""
     values = _values(user, ms) | {
-        "model": "ab"[user % 2],
         "plan": ("free", "team", "enterprise")[user // 2 % 3],
         "solved": "true" if chance < 0.6 else "false",
         "cost": chance * 1e3 % 1 / 50,
@@ -123,6 +167,7 @@ def _values(user: int, ms: int) -> dict[str, Any]:
     return {
         "unit": unit,
         "variation": VARIATIONS[user % 2],
+        "model": "ab"[user % 2],
         "ms": ms,
         "time": format_time(ms * 1_000),
         "id": f"{user}-{ms}",
@@ -130,13 +175,8 @@ def _values(user: int, ms: int) -> dict[str, Any]:
 
 
 def _message(kind: Kind, spelling: str, values: Mapping[str, Any]) -> Message:
-    value = (_template(kind, spelling) % values).encode()
-    if spelling == _FRAMED:
-        value = b"\0\0\0\0\1" + value
-    attributes = (
-        {"specversion": "1.0", "type": "chat", "source": "/chat", "id": values["id"]} if spelling == _BINARY else {}
-    )
-    headers = tuple((f"ce_{name}", str(text).encode()) for name, text in attributes.items())
+    value = SPELLINGS[spelling].prefix + (_template(kind, spelling) % values).encode()
+    headers = tuple((name, (text % values).encode()) for name, text in SPELLINGS[spelling].headers.items())
     return Message(kind, values["unit"].encode(), value, 0, headers=headers)
 
 
@@ -148,8 +188,4 @@ def _template(kind: Kind, spelling: str) -> str:
         "variation": "%(variation)s",
         "timestamp": "%(time)s",
     }
-    return re.sub('"<|>"', "", json.dumps(SPELLINGS[spelling](event), separators=(",", ":")))
-
-
-def _quoted(value: object) -> object:
-    return value.strip("<>") if isinstance(value, str) else value
+    return re.sub('"<|>"', "", json.dumps(SPELLINGS[spelling].change(event), separators=(",", ":")))

@@ -29,6 +29,7 @@ from contracts.wire_forms import OddField, OddText, unix_time
 from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
 from pipeline.decode.event_batch import EventRows, NameCombinations, checksums_of, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
+from pipeline.decode.insights import Insights
 from pipeline.decode.judge import APPENDED, RecordJudge, copied_time
 from pipeline.decode.spellings import Spellings
 
@@ -75,6 +76,7 @@ class Decoder:
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
         self._spellings = {kind: Spellings(kind, reader) for kind, reader in self._readers.items()}
+        self._insights = {kind: Insights(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
 
     def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> Decoded:
@@ -149,6 +151,7 @@ class Decoder:
         """
         reader = self._readers[kind]
         spellings = self._spellings[kind]
+        insights = self._insights[kind]
         known = reader.blank
         refused: dict[int, Refusal] = {}
         odd: dict[int, tuple[OddField, ...]] = {}
@@ -160,8 +163,10 @@ class Decoder:
                 structs.extend(map(reader.decode, rest))
             except Exception:  # noqa: BLE001 - several types, which all mean: read this record alone
                 row = len(structs)
+                record = records[row]
                 text = texts[row]
-                read, fields = (text and spellings.read(text)) or self._read_alone(kind, records[row], now_us)
+                learned = text and (insights.read(record.value or b"") or spellings.read(text))
+                read, fields = learned or self._read_alone(kind, record, now_us)
                 if type(read) is Refusal:
                     refused[row], read = read, reader.blank
                 elif fields is not None:
@@ -188,7 +193,7 @@ class Decoder:
             return verdict, None
 
         reader = self._readers[kind]
-        reader.learn(verdict.event)
+        reader.learn(verdict.as_sent)
         given = from_json(verdict.envelope.text)
         self._spellings[kind].learn(None if SPEC_VERSION in given else given)  # it would read envelopes as events
         return _filled(reader.struct_of(verdict.event), verdict.envelope), verdict.odd
@@ -205,7 +210,11 @@ class Decoder:
             return _filled(self._readers[kind].decode(envelope.text), envelope), () if value[:3] == BOM_UTF8 else None
         except ValueError:
             spelled = self._spellings[kind].read(envelope.text)
-        return spelled and (_filled(spelled[0], envelope), spelled[1])
+        if spelled is None:
+            return None
+        event, odd = spelled
+        self._insights[kind].learn(value, spelled)
+        return _filled(event, envelope), odd
 
     def _refusal(self, kind: Kind, record: Record, now_us: int) -> Refusal:
         verdict = self._judge.judge(kind, record, now_us)

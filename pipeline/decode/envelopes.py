@@ -211,9 +211,14 @@ _PLACES: Final[Mapping[Kind, str]] = {"exposure": "variations", "outcome": "metr
 _ROUTE: Final = (*DIMENSIONS.values(),)
 _ASSIGNMENT: Final = ("flagKey", "experimentKey", "variation")
 _RUN: Final = ("assignmentUnit", *_ROUTE, "fallbackUsed", "failed", "cancelled", "reason")
-_OURS: Final = frozenset({*_RUN, *_ASSIGNMENT})  # other properties are attributes
 _BY_USER: Final = {"assignmentUnit": "user"}  # unless a property says otherwise
 _LONGEST_NAME: Final = 200  # characters of a value that is no variation, in the message that says so
+
+FIELD_PROPERTIES: Final = (*_RUN, *_ASSIGNMENT)
+"""The custom properties that stand for fields of the contract. All others are attributes."""
+
+INSIGHT_MARK: Final = b'"keyId"'
+"""Every insight contains it."""
 
 
 def _insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
@@ -221,7 +226,7 @@ def _insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
 
     The contracts name the variations.
     """
-    if b'"keyId"' not in value:
+    if INSIGHT_MARK not in value:
         return None
     try:
         body = from_json(value)
@@ -250,7 +255,7 @@ def _insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
     contract = book.flags.get(str(event.get("flagKey", ""))) or book.experiments.get(
         str(event.get("experimentKey", ""))
     )
-    others = {name: value for name, value in properties.items() if name not in _OURS}
+    others = {name: value for name, value in properties.items() if name not in FIELD_PROPERTIES}
     event |= {
         "variation": _variation(event.get("variation"), contract),
         "unitId": user["keyId"],

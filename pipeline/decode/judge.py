@@ -36,6 +36,8 @@ class Valid(NamedTuple):
     """A valid event, what opening its envelope returned, and its odd fields."""
 
     event: Event
+    as_sent: Event
+    """The same, but its variation may be the value that it serves."""
     envelope: Opened
     odd: tuple[OddField, ...] = ()
 
@@ -69,6 +71,7 @@ class RecordJudge:
             raise broken("too_large", (), f"Input should have at most {most} bytes, it has {size}")
         envelope = open_envelope(kind, value, record.headers, self.book) or Opened(value)
         event, odd = read_event(kind, envelope.text)
+        as_sent = event
         time = _event_time(event, envelope, record)
         if time < EARLIEST:
             raise broken(
@@ -84,7 +87,7 @@ class RecordJudge:
         ahead = time - (clock if clock >= EARLIEST else now_us)
         if ahead > self.max_future_us or time > LATEST:
             raise broken("future_timestamp", ("timestamp",), f"Input is {ahead // 1_000_000} s ahead of the clock")
-        return Valid(event, envelope, odd)
+        return Valid(event, as_sent, envelope, odd)
 
 
 def assignment(

@@ -10,10 +10,11 @@ import pytest
 
 from contracts.dead_letters import Refusal
 from contracts.events import MODELS
+from pipeline.decode import decoder as decoding
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import RecordJudge
 from tests.contracts.records import BOOK, NOON, VALID, a_record
-from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, record_of
+from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, METRIC, SERVED, insight, record_of
 from tests.pipeline.decode.test_decode import MAX_FUTURE, check
 
 
@@ -36,6 +37,7 @@ DOCUMENTED = {
     "numbers for texts": lambda event: event | {"unitId": 7, "attributes": {"seats": 3}},
     "a text for a list": lambda event: event | {"segments": "paid"},
     "null and empty texts": lambda event: event | {"experimentKey": "", "latencyMs": None, "fallbackUsed": None},
+    "the served value": lambda event: event | {"variation": SERVED},
     "a route in outcomes": lambda event: (VALID["exposure"] | event) if "latencyMs" in event else event,
 }
 
@@ -111,7 +113,65 @@ def draw_records(rng, kind):
 @pytest.mark.parametrize("kind", MODELS)
 @pytest.mark.parametrize("seed", [*range(10), 37, 81])
 def test_the_decoder_agrees_with_the_model_whatever_it_has_learned(kind, seed) -> None:
-    records = draw_records(random.Random(seed), kind)  # noqa: S311
+    assert_agreement(kind, draw_records(random.Random(seed), kind))  # noqa: S311
+
+
+def usual_insight(kind, user=0):
+    """Return an evaluation or a metric of FeatBit, with the user's own ID, time, attribute and number."""
+    [body] = insight() if kind == "exposure" else insight(variations=[], metrics=[METRIC | {"numericValue": user / 8}])
+    assigned = {"flagKey": "support_answer_model_route", "variation": "candidate"} if kind == "outcome" else {}
+    properties = assigned | {"email": f"{user}@example.com"}
+    body["user"]["customizedProperties"] += [{"name": name, "value": value} for name, value in properties.items()]
+    body["user"]["keyId"] = f"user_{user}"
+    (body["variations"] or body["metrics"])[0]["timestamp"] += user
+    return body
+
+
+@pytest.mark.parametrize("kind", ["exposure", "outcome"])
+def test_the_rules_read_few_insights_of_featbit(kind, monkeypatch) -> None:
+    opened = []
+    open_envelope = decoding.open_envelope
+    monkeypatch.setattr(decoding, "open_envelope", lambda *given: opened.append(given) or open_envelope(*given))
+    records = [a_record(json.dumps([usual_insight(kind, user)]).encode(), user) for user in range(50)]
+    assert len(Decoder(BOOK, 1 << 20, MAX_FUTURE).decode(kind, kind, records, NOON).events) == len(records)
+    assert len(opened) <= 4
+
+
+def places_in(container):
+    """Yield each object or array in a JSON value, with each of its keys or indices."""
+    for key, value in container.items() if isinstance(container, dict) else enumerate(container):
+        yield container, key
+        if isinstance(value, dict | list):
+            yield from places_in(value)
+
+
+def draw_insights(rng, kind):
+    """Return usual insights, and some in which a part has another value, is absent or is there twice."""
+    records = []
+    for offset in range(400):
+        bodies = [usual_insight(kind if rng.random() < 0.95 else rng.choice(["exposure", "outcome"]), offset)]
+        container, key = rng.choice([*places_in(bodies)])
+        change = rng.random()
+        if change < 0.6:
+            container[key] = rng.choice([*VALUES, "failed", "reason", "experimentKey", "control"])
+        elif change < 0.7:
+            del container[key]
+        elif change < 0.8 and isinstance(container, list):
+            container.append(container[key])
+        value = json.dumps(bodies[0] if bodies and rng.random() < 0.2 else bodies).encode()
+        records.append(
+            record_of(rng.choice([*FORMS]), value, offset) if rng.random() < 0.05 else a_record(value, offset)
+        )
+    return records
+
+
+@pytest.mark.parametrize("kind", ["exposure", "outcome"])
+@pytest.mark.parametrize("seed", range(3))
+def test_the_decoder_agrees_with_the_model_on_insights(kind, seed) -> None:
+    assert_agreement(kind, draw_insights(random.Random(seed), kind))  # noqa: S311
+
+
+def assert_agreement(kind, records) -> None:
     decoder = Decoder(BOOK, 1 << 20, MAX_FUTURE)
     judge = RecordJudge(BOOK, 1 << 20, MAX_FUTURE)
     for batch in (records[:40], records[40:]):
