@@ -1,6 +1,6 @@
 """The close: decides all windows and events up to a watermark, over the open events of a partition.
 
-1. `open_events` selects the units of which something may be decided, by time and a hash of the unit.
+1. `parts` selects the units of which something may be decided, by time and a hash of the unit, and divides them.
 2. `fates` reads what the rules need of their events, as numbers, and applies the rules of docs/joining.md to all units
    at once. `windows` finds the metric window of an event.
 3. `facts` computes what facts say.
@@ -21,20 +21,10 @@ from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.records import unframed
 from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts, kept_attributes
 from pipeline.join.fates import FATES, JOINED, LATE, NO_EXPOSURE, UNDECIDED, Events, Fates, decide, read_events
-from pipeline.join.open_events import (
-    END_OF_TIME,
-    PER_SOURCE,
-    CloseInput,
-    RowIds,
-    all_row_ids,
-    free_memory,
-    parts,
-    pieces_at,
-    rows_at,
-    units_to_decide,
-)
+from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
+from pipeline.join.parts import Part, free_memory, parts
 from sinks.committing.manifest import Horizon
-from sinks.formats.arrays import Coded, table_of, times
+from sinks.formats.arrays import Booleans, Coded, table_of, times
 from sinks.formats.positions import ORIGIN, with_positions
 from sinks.formats.tables import EVENTS, UNJOINED
 
@@ -43,6 +33,9 @@ MEMORY: Final = 10**9
 
 _PIECES: Final = 24
 """The share of the memory that a piece of a table takes; with what is made of it, five times as much."""
+
+_PIECE_BYTES: Final = 24 * 2**20
+"""The most that a piece takes. Each becomes a file for each of its days, which costs 4 ms."""
 
 DEAD_LETTERS: Final = pa.schema(
     [
@@ -62,16 +55,19 @@ _OF_DEAD_LETTERS: Final = [name for name in EVENT.names if name in {*DEAD_LETTER
 Write: TypeAlias = Callable[[str, pa.Table], None]
 """Takes the name of one of the lake's tables, and some rows of it."""
 
+_FateOfEach: TypeAlias = npt.NDArray[np.int8]
+"""For each event, an index of `FATES`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Closed:
     """The result of a close, besides the rows that it has written."""
 
-    waiting: RowIds
-    """The new events that a later close decides. Decided ones may be shown to it too, since it knows them by their time
-    or by the closed window that holds them."""
-    forgotten: RowIds
-    """The new events that it would not know: they must not be shown to it."""
+    is_waiting: Booleans
+    """By row ID: the new events that a later close decides. Decided ones may be shown to it too, since it knows them by
+    their time or by the closed window that holds them."""
+    is_forgotten: Booleans
+    """By row ID: the new events that it would not know, and that must not be shown to it."""
     horizons: Mapping[str, Horizon]
     past_events: Mapping[str, int]
     """By flag: later closes need no event up to this time."""
@@ -84,19 +80,16 @@ class Closed:
 def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[[], int] = free_memory) -> Closed:
     """Decide all that is due at `given.watermark`, and write it as rows of the tables facts, events and unjoined.
 
-    Takes some 10 ms, 0.05 µs an open event, and 1 to 2 µs an event of a unit of which something is decided. It holds
-    about `memory` bytes: units that do not fit are decided in parts, and large rows are written in pieces.
+    Takes some 10 ms, 0.05 µs an open event, and 1 to 2 µs an event of a unit of which something is decided. Units are
+    decided in parts and rows are written in pieces, so it holds about 200 MB, or `memory` bytes if that is less.
 
     Raises OutOfMemory if a single unit has more events than fit.
     """
-    size = memory // _PIECES
-    row_ids, closed_windows = units_to_decide(given)
-    fate = np.full(len(row_ids), UNDECIDED, np.int8)
-    for part in parts(given, row_ids, memory, free):
-        fate[part] = _close_units(given, row_ids[part], closed_windows, write, size)
-
-    is_unjoined = fate > JOINED
-    _write_unjoined(given, row_ids[is_unjoined], Coded(fate[is_unjoined].astype(np.int64), FATES), write, size)
+    size = min(memory // _PIECES, _PIECE_BYTES)
+    fate = np.full(count_rows(given.sources), UNDECIDED, np.int8)
+    for part in parts(given, memory, free):
+        fate[part.row_ids] = _close_units(given, part, write, size)
+    _write_unjoined(given, fate, write, size)
 
     horizons = {}
     past_events = {}
@@ -111,43 +104,38 @@ def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[
         # An undecided event may be a window long after the last one that ended, and is `outside_window` for as long.
         past_windows[flag] = past - horizon.longest_window
 
-    late = row_ids[fate == LATE]
+    is_waiting = fate == UNDECIDED
+    is_waiting[: given.first_new] = False
     return Closed(
-        waiting=_new_except(given, row_ids[fate != UNDECIDED]),
-        forgotten=_forgotten(given, late, horizons),
+        is_waiting=is_waiting,
+        is_forgotten=_find_forgotten(given, fate == LATE, horizons),
         horizons=horizons,
         past_events=past_events,
         past_windows=past_windows,
-        dead_letters=_dead_letters(given, {"late": late, "no_exposure": row_ids[fate == NO_EXPOSURE]}, size),
+        dead_letters=_dead_letters(given, fate, size),
     )
 
 
-def _close_units(
-    given: CloseInput, row_ids: RowIds, closed_windows: pa.Table, write: Write, size: int
-) -> npt.NDArray[np.int8]:
+def _close_units(given: CloseInput, part: Part, write: Write, size: int) -> _FateOfEach:
     """Decide all events of some units, and write their facts and joined events. Return the fate of each event."""
-    events, windows = read_events(given, row_ids, closed_windows, size)
+    events, windows = read_events(given, part.row_ids, part.closed_windows, size)
     fates = decide(given, events, windows)
     _write_events_and_facts(given, events, fates, write, size)
     return fates.fate
 
 
-def _new_except(given: CloseInput, decided: RowIds) -> RowIds:
-    """Return the new events that are not among the decided ones."""
-    new = all_row_ids(given.new)
-    new += len(given.old) * PER_SOURCE  # row IDs number the new sources after the old ones
-    return np.delete(new, np.searchsorted(new, decided[given.is_new(decided)]))
-
-
-def _forgotten(given: CloseInput, late: RowIds, horizons: Mapping[str, Horizon]) -> RowIds:
-    """Return the late exposures that are after all decided times.
+def _find_forgotten(given: CloseInput, is_late: Booleans, horizons: Mapping[str, Horizon]) -> Booleans:
+    """Return which of the late events are exposures after all decided times.
 
     Later closes recognise a decided event by its time, or by the closed window that contains it. A late exposure is in
     no window, so one that they saw again would open one.
     """
-    events = rows_at(given.sources, late, ["kind", "flag_key", "event_time"])
-    decided = Coded.of(events["flag_key"]).numbers(lambda flag: horizons[flag].decided_through)
-    return late[Coded.of(events["kind"]).where("exposure".__eq__) & (times(events["event_time"]) > decided)]
+    is_forgotten = np.zeros_like(is_late)
+    for row_ids, events in rows_where(given.sources, is_late, ["kind", "flag_key", "event_time"]):
+        is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
+        decided_through = Coded.of(events["flag_key"]).numbers(lambda flag: horizons[flag].decided_through)
+        is_forgotten[row_ids] = is_exposure & (times(events["event_time"]) > decided_through)
+    return is_forgotten
 
 
 # ── Rows of the lake's tables, in pieces of about `size` bytes ────────────────────────────────────────────────────────
@@ -189,24 +177,25 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
         write("facts", facts.rows(piece, rows, given.partition, given.checkpoint))
 
 
-def _write_unjoined(given: CloseInput, row_ids: RowIds, reason: Coded, write: Write, size: int) -> None:
-    for some, rows in _records_at(given, row_ids, _OF_UNJOINED, size):
+def _write_unjoined(given: CloseInput, fate: _FateOfEach, write: Write, size: int) -> None:
+    row_ids = np.flatnonzero(fate > JOINED)
+    for piece, rows in _records_at(given, row_ids, _OF_UNJOINED, size):
         value = rows["value"]
         if pc.any(pc.is_in(pc.binary_slice(value, 0, 1), pa.array([b"\0", b"\1"]))).as_py():
             # Schema-registry framing, which need not be text, is left out.
-            value = pa.array([unframed(each) or each for each in value.to_pylist()], pa.binary())
-        others = {"reason": reason.at(some).texts(), "value": value.cast(pa.string())}
-        write("unjoined", table_of(rows, others, UNJOINED))
+            value = pa.array([unframed(framed) or framed for framed in value.to_pylist()], pa.binary())
+        reason = Coded(fate[row_ids[piece]].astype(np.int64), FATES)
+        write("unjoined", table_of(rows, {"reason": reason.texts(), "value": value.cast(pa.string())}, UNJOINED))
 
 
-def _dead_letters(given: CloseInput, row_ids: Mapping[str, RowIds], size: int) -> Iterator[pa.Table]:
-    """Yield the dead letters of the events whose row IDs are given by reason."""
-    for reason, mine in row_ids.items():
-        for _, rows in _records_at(given, mine, _OF_DEAD_LETTERS, size):
-            yield table_of(rows, {"reason": reason}, DEAD_LETTERS)
+def _dead_letters(given: CloseInput, fate: _FateOfEach, size: int) -> Iterator[pa.Table]:
+    """Yield the dead letters of the events that are late or have no exposure."""
+    for reason in (LATE, NO_EXPOSURE):
+        for _, rows in _records_at(given, np.flatnonzero(fate == reason), _OF_DEAD_LETTERS, size):
+            yield table_of(rows, {"reason": FATES[reason]}, DEAD_LETTERS)
 
 
 def _records_at(given: CloseInput, row_ids: RowIds, columns: list[str], size: int) -> Iterator[tuple[slice, pa.Table]]:
     """Yield what `pieces_at` yields, with the generation and partition in which each record was read."""
-    for some, rows in pieces_at(given.sources, row_ids, columns, size):
-        yield some, with_positions(rows, given.generation, given.partition)
+    for piece, rows in pieces_at(given.sources, row_ids, columns, size):
+        yield piece, with_positions(rows, given.generation, given.partition)

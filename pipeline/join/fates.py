@@ -64,7 +64,9 @@ class Fates:
 
 def decide(given: CloseInput, events: Events, closed: Windows) -> Fates:
     """Decide the events, given the windows of their units that earlier closes have closed."""
-    is_new, is_exposure = given.is_new(events.row_ids), events.kind.where("exposure".__eq__)
+    is_new = events.row_ids >= given.first_new
+    is_exposure = events.kind.where("exposure".__eq__)
+
     # Events that have no say any more: for a new one that means late, for an old one decided before. Their exposures
     # must be out before windows open, since a window that one of them opened could hold others.
     is_out = _is_past(given, events, closed, is_new, is_exposure)

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from contracts.flags import Contract
 from pipeline.join.fates import FATES, decide, read_events
-from pipeline.join.open_events import CloseInput, all_row_ids
+from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Booleans
 from sinks.formats.segments import RESIDUE, in_memory
@@ -44,6 +44,6 @@ def preview(events: pa.Table, contracts: Iterable[Contract]) -> Preview:
         residue=(),
         everything=True,
     )
-    fates = decide(given, *read_events(given, all_row_ids(given.sources), RESIDUE.empty_table(), _PIECE_BYTES))
+    fates = decide(given, *read_events(given, np.arange(len(events)), RESIDUE.empty_table(), _PIECE_BYTES))
     crosses = np.append(fates.windows.crossing(), [False])  # the window of an event without one is -1
     return Preview(fates.fate == FATES.index("duplicate"), fates.is_mismatched, crosses[fates.window])

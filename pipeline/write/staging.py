@@ -14,14 +14,16 @@ the latest of its rows has passed it, and files that are merged lose all rows th
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from itertools import chain, count
 from typing import Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
-from pipeline.join.close import close
-from pipeline.join.open_events import CloseInput, in_source, pieces_at
+from pipeline.join.close import Closed, close
+from pipeline.join.open_events import CloseInput, rows_where, spans
+from pipeline.join.parts import PART_EVENTS
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Close, ContractUse, FileRef, Horizon, Manifest, ResidueRef, SegmentRef, merged
@@ -82,6 +84,9 @@ class Staging:
         self._parts = defaultdict[object, Iterator[int]](count)
         """By kind of file: numbers for the parts of this checkpoint."""
 
+        may_close_in_parts = sum(segment.rows for segment in base.segments) > PART_EVENTS
+        self._write_segment = partial(write_segment, by_hash=may_close_in_parts)
+
         self._contracts = contracts
         self._uses = dict(base.contracts)
         self._horizons = dict(base.horizons)
@@ -90,13 +95,13 @@ class Staging:
 
     def write_events(self) -> None:
         """Write the new events as a segment, for a later close."""
-        self._segments += self._written(write_segment, _as_tables(self._unsaved.events))
+        self._segments += self._written(self._write_segment, _as_tables(self._unsaved.events))
 
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
         """Close up to the watermark, and write what that decides, a part at a time, and what it leaves open."""
         base = self._base
         new = [segment for segment in base.segments if base.is_new(segment)]
-        stay = [segment for segment in base.segments if segment not in new]
+        old = [segment for segment in base.segments if not base.is_new(segment)]
         given = CloseInput(
             partition=base.partition,
             checkpoint=self._stamp.seq,
@@ -105,7 +110,7 @@ class Staging:
             allowed_lateness=allowed_lateness,
             horizons=self._horizons,
             contracts={version: self._contracts.load(version) for version in sorted(self._uses)},
-            old=self._stored(stay),
+            old=self._stored(old),
             new=[*self._stored(new), *map(in_memory, _as_tables(self._unsaved.events))],
             residue=self._stored(base.residue),
             everything=everything,
@@ -126,19 +131,7 @@ class Staging:
             next_offsets=self._unsaved.next_offsets,
         )
 
-        rest = []
-        for number, segment in enumerate([*new, None], len(given.old)):  # None for events in memory
-            waiting = in_source(closed.waiting, number)
-            # To skip decided events costs later closes less than to write the others again, if these are at least half.
-            # But a later close would let a forgotten exposure open a window.
-            if segment is None or 2 * len(waiting) < segment.rows or len(in_source(closed.forgotten, number)):
-                rest.append(waiting)
-            else:
-                stay.append(segment.model_copy(update={"awaits_close": False}))
-
-        self._segments = self._aged(stay, SEGMENT, "event_time", closed.past_events, write_segment)
-        batches = pieces_at(given.sources, np.concatenate(rest), SEGMENT.names, size=0)  # `write_segment` gathers them
-        self._segments += self._written(write_segment, (rows for _, rows in batches))
+        self._keep_open_events(given, closed, old, new)
         self._residue += self._aged(base.residue, RESIDUE, "window_end", closed.past_windows, write_residue)
 
     def write_records(self) -> None:
@@ -190,6 +183,24 @@ class Staging:
             offsets = {topic: as_ranges(np.sort(of_topic)) for topic, of_topic in by_topic.items()}
             manifest = after_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
         return manifest
+
+    def _keep_open_events(
+        self, given: CloseInput, closed: Closed, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
+    ) -> None:
+        """Keep the segments that later closes need, and write the open events of all others as a new one."""
+        kept = [*old]
+        is_rewritten = closed.is_waiting.copy()
+        for segment, span in zip(new, spans(given.sources)[len(old) :], strict=False):  # events in memory come last
+            # To skip decided events costs later closes less than to write the others again, if these are at least half.
+            is_mostly_open = 2 * np.count_nonzero(closed.is_waiting[span]) >= segment.rows
+            # But a later close would let a forgotten exposure open a window.
+            if is_mostly_open and not closed.is_forgotten[span].any():
+                kept.append(segment.model_copy(update={"awaits_close": False}))
+                is_rewritten[span] = False
+
+        self._segments = self._aged(kept, SEGMENT, "event_time", closed.past_events, self._write_segment)
+        batches = rows_where(given.sources, is_rewritten, SEGMENT.names)
+        self._segments += self._written(self._write_segment, (rows for _, rows in batches))
 
     def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
         """Record that a contract has validated offsets, the first and last by topic, and how long its window is."""

@@ -9,10 +9,13 @@ writing half of it. The files are half as large again.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache, partial
-from itertools import chain
+from functools import cache, cached_property, partial
+from itertools import accumulate, chain, pairwise
+from math import ceil
 from typing import Any, Final, TypeAlias, TypeVar
 
+import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -45,7 +48,7 @@ Batch: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
 _F = TypeVar("_F", SegmentRef, ResidueRef)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Source:
     """The rows of a segment or of residue, in a file or in memory."""
 
@@ -53,6 +56,12 @@ class Source:
     rows: int
     since: int = 0
     """No event is before this time, in µs."""
+
+    @cached_property
+    def bounds(self) -> Sequence[int]:
+        """The row at which each batch begins, and the end of the last one."""
+        # Files do not list the lengths of their batches. Of all columns, this one is the quickest to read.
+        return [*accumulate((len(batch(["flag_key"])) for batch in self.batches), initial=0)]
 
     def tables(self, columns: Sequence[str]) -> Iterator[pa.Table]:
         """Yield some columns of all rows, a batch at a time."""
@@ -65,6 +74,9 @@ _BATCH_ROWS: Final = 32_768
 
 _BATCH_BYTES: Final = 32 * 2**20
 """Large rows are read in smaller batches, which take no more memory."""
+
+_RANGES: Final = 8
+"""Of hashes, in a group of twice `_BATCH_ROWS` rows. With more, the fixed cost of a batch outweighs the gain."""
 
 _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
 """lz4 takes 0.4 µs and 80 bytes an event; without compression it is 0.2 µs and 440 bytes."""
@@ -116,15 +128,27 @@ def hashed(rows: pa.Table) -> pa.Table:
     return rows.append_column(UNIT_HASH, pa.chunked_array(hashes, UNIT_HASH.type))
 
 
-def write_segment(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0) -> SegmentRef | None:
-    """Write the events of all pieces, rows of `SEGMENT`, in their order as a durable segment.
+def hash_ranges(rows: pa.Table, count: int) -> npt.NDArray[np.uint16]:
+    """Return into which of so many equal ranges the hash of each row's unit falls; there are at most 65,536."""
+    highest_bits = rows["unit_hash"].to_numpy() >> 32
+    return (highest_bits * np.uint64(count) >> 32).astype(np.uint16)  # type: ignore[no-any-return]
+
+
+def write_segment(
+    storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0, *, by_hash: bool = False
+) -> SegmentRef | None:
+    """Write the events of all pieces, rows of `SEGMENT`, as a durable segment.
 
     Returns None, and writes no file, if there are no rows. `part` distinguishes the segments of one checkpoint. The
     memory it takes is that of the largest piece, or of a batch.
+
+    Events keep their order. With `by_hash`, only those of a unit do: each batch then has one range of unit hashes. That
+    takes 0.3 µs an event, and spares each part of a close reading the events of all other parts, at 0.15 µs each.
     """
     ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
     name = f"{stamp.segment}-{part}.arrow"
-    written = _write(storage, name, pieces, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
+    groups = _divided(pieces) if by_hash else _combined(pieces)
+    written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
     if written is None:
         return None
     file, spans = written
@@ -143,7 +167,7 @@ def write_segment(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, pa
 def write_residue(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0) -> ResidueRef | None:
     """Write closed windows, rows of `RESIDUE`, as `write_segment` does events."""
     name = f"{stamp.segment}-{part}.residue.arrow"
-    written = _write(storage, name, pieces, RESIDUE, ["flag_key"], [("window_end", "max")])
+    written = _write(storage, name, _combined(pieces), RESIDUE, ["flag_key"], [("window_end", "max")])
     return written and ResidueRef(**dict(written[0]), flags=_latest(written[1], "window_end_max"))
 
 
@@ -169,16 +193,31 @@ def write_again(
     return tuple(filter(None, found))
 
 
+def _combined(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Yield the rows in groups of about a batch."""
+    for group in gathered(pieces, _BATCH_ROWS, _BATCH_BYTES):
+        yield group.combine_chunks()
+
+
+def _divided(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Yield the rows in groups that have a chunk for each range of hashes. Small groups have fewer ranges."""
+    full_group = 2 * _BATCH_ROWS
+    for group in gathered(pieces, full_group, _BATCH_BYTES):
+        ranges = hash_ranges(group, ceil(_RANGES * min(len(group) / full_group, 1)))
+        rows = group.take(np.argsort(ranges, kind="stable"))
+        bounds = accumulate(np.bincount(ranges), initial=0)
+        yield pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))
+
+
 def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residue
     storage: Storage,
     name: str,
-    pieces: Iterable[pa.Table],
+    groups: Iterator[pa.Table],
     schema: pa.Schema,
     keys: list[str],
     ends: list[tuple[str, str]],
 ) -> tuple[StoredFile, pa.Table] | None:
     """Write the rows; return the file and the `ends` of its rows by `keys`, or None if there are no rows."""
-    groups = gathered(pieces, _BATCH_ROWS, _BATCH_BYTES)
     first = next(groups, None)
     if first is None:
         return None
@@ -190,7 +229,7 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     ):
         for group in chain([first], groups):
             # The dictionary of a file can only grow, so each group begins with that of the one before.
-            before = pa.concat_tables([before.slice(length=0), group.combine_chunks()]).unify_dictionaries()
+            before = pa.concat_tables([before.slice(length=0), group]).unify_dictionaries()
             for batch in filter(len, before.to_batches(_BATCH_ROWS)):
                 file.write_batch(batch)
             found.append(group.group_by(keys, use_threads=False).aggregate(ends))

@@ -9,13 +9,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import EVENT, utf8
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from pipeline.join.close import DEAD_LETTERS, MEMORY, close
-from pipeline.join.open_events import CloseInput, RowIds, in_source, rows_at
+from pipeline.join.open_events import CloseInput, RowIds, rows_at, spans
 from sinks.committing.manifest import Horizon
 from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored
 from sinks.formats.tables import EVENTS, FACTS, UNJOINED
@@ -66,8 +67,8 @@ def close_whole(given: CloseInput, memory: int = MEMORY) -> Closed:
         events=events,
         unjoined=unjoined,
         dead_letters=pa.concat_tables(letters),
-        waiting=done.waiting,
-        forgotten=done.forgotten,
+        waiting=np.flatnonzero(done.is_waiting),
+        forgotten=np.flatnonzero(done.is_forgotten),
         horizons=done.horizons,
         past_events=done.past_events,
         past_windows=done.past_windows,
@@ -182,10 +183,10 @@ class Chain:
         self.checkpoint()
         kept = self._kept
         rest = [
-            plain(rows_at(given.sources, in_source(closed.waiting, number), EVENT.names))
-            if len(in_source(closed.forgotten, number))
+            plain(rows_at(given.sources, _within(closed.waiting, span), EVENT.names))
+            if len(_within(closed.forgotten, span))
             else table
-            for number, table in enumerate(kept.fresh, len(given.old))
+            for table, span in zip(kept.fresh, spans(given.sources)[len(given.old) :], strict=False)
         ]
         kept.closed_through = given.watermark
         kept.strict_through = kept.strict_through if given.allowed_earliness else given.watermark
@@ -224,6 +225,10 @@ class Chain:
     def _source(self, table: pa.Table) -> Source:
         self._files += 1
         return source(table, self._directory and self._directory / f"{self._files}.arrow")
+
+
+def _within(row_ids: RowIds, span: slice) -> RowIds:
+    return row_ids[(span.start <= row_ids) & (row_ids < span.stop)]
 
 
 def _is_past(rows: pa.Table, column: str, past: Mapping[str, int]) -> bool:

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from pipeline.decode import event_batch, fast_reader, spellings
-from pipeline.join import fates, open_events
+from pipeline.join import close, fates, parts
 from pipeline.write import staging
 from sinks.committing import archives
 from sinks.formats import file_index, parquet, segments
@@ -20,7 +20,10 @@ SMALL = (
     (segments, "_BATCH_ROWS", (1, 2, 5)),
     (segments, "_BATCH_BYTES", (1, 2_000)),
     (staging, "_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
-    (open_events, "_MANY", (0, 1, 1_000)),
+    (staging, "PART_EVENTS", (0, 5)),
+    (parts, "PART_EVENTS", (3, 20)),
+    (parts, "_MANY", (0, 1, 1_000)),
+    (close, "_PIECE_BYTES", (1, 2_000)),
     (fates, "_LEAST_BYTES", (1, 50)),
     (archives, "LISTED", (dict.fromkeys(archives.LISTED, 1), dict.fromkeys(archives.LISTED, 3))),
     (archives, "_LARGEST", (1, 4)),

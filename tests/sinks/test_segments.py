@@ -66,6 +66,16 @@ def test_a_column_may_have_its_first_value_in_a_later_batch(rare) -> None:
     assert read(storage, segment).slice(39_999).to_pylist() == events({}, rare).to_pylist()
 
 
+def test_a_segment_by_hash_keeps_the_order_of_each_unit(monkeypatch) -> None:
+    monkeypatch.setattr("sinks.formats.segments._BATCH_ROWS", 100)
+    storage = MemoryStorage()
+    rows = events(*({"unit_id": f"u{offset % 50}", "offset": offset} for offset in range(450)))
+    segment = write_segment(storage, [rows[:200], rows[200:400], rows[400:]], stamp(), by_hash=True)
+    assert segment is not None
+    assert len(stored(segment, storage.source(segment)).batches) == 8 + 8 + 2
+    assert read(storage, segment).sort_by("unit_id").to_pylist() == rows.sort_by("unit_id").to_pylist()
+
+
 def test_columns_are_read_in_any_order_and_from_memory_alike() -> None:
     storage = MemoryStorage()
     rows = events({"offset": 1}, {"offset": 2})

@@ -16,7 +16,7 @@ import pytest
 from contracts.columns import EVENT, KINDS, utf8
 from contracts.flags import ALLOWED_EARLINESS, Contract, load_contract
 from pipeline.join.close import DEAD_LETTERS
-from pipeline.join.open_events import PER_SOURCE, CloseInput
+from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
 from sinks.formats import tables
 from sinks.formats.segments import SEGMENT, hashed, in_memory
@@ -921,7 +921,7 @@ def test_the_events_that_wait_are_given_by_their_places() -> None:
     chain.arrive(exposure(40), outcome(6), outcome(41))
     chain.arrive(outcome(42), outcome(2, "C"))
     closed = close_whole(chain.given(31))
-    assert closed.waiting.tolist() == [PER_SOURCE, PER_SOURCE + 2, 2 * PER_SOURCE]
+    assert closed.waiting.tolist() == [1, 3, 4]
     assert not len(closed.forgotten)
 
 
@@ -933,7 +933,7 @@ def test_a_late_exposure_next_to_a_closed_window_is_marked_as_forgotten() -> Non
     chain.arrive(exposure(30, "B"), exposure(31, unit_id="other"))
     closed = chain.close(36)
     assert chain.decided["exposure B 30"] == "late"
-    assert (closed.waiting.tolist(), closed.forgotten.tolist()) == ([PER_SOURCE + 1], [PER_SOURCE])
+    assert (closed.waiting.tolist(), closed.forgotten.tolist()) == ([2], [1])
 
 
 def test_a_retried_close_joins_an_outcome_whose_exposure_has_arrived_meanwhile() -> None:

@@ -6,6 +6,7 @@ import tracemalloc
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,9 +17,12 @@ from benchmarks.open_events import CONTRACT, HOUR, START, TOPICS, rows
 from contracts.columns import EVENT
 from contracts.errors import OutOfMemory
 from pipeline.join.close import MEMORY, close
-from pipeline.join.open_events import CloseInput, free_memory
+from pipeline.join.open_events import CloseInput
+from pipeline.join.parts import free_memory
 from sinks.committing.manifest import Horizon
-from sinks.formats.segments import in_memory
+from sinks.formats.segments import in_memory, stored, write_segment
+from tests.memory_storage import MemoryStorage
+from tests.sinks.rows import stamp
 
 SECONDS = 20
 """Limit of CPU time: ten times the usual time, a tenth of the time of a quadratic algorithm."""
@@ -99,6 +103,29 @@ def test_metrics_without_outcomes_take_little_memory() -> None:
         assert tracemalloc.get_traced_memory()[1] < 40 * 10**6
     finally:
         tracemalloc.stop()
+
+
+def test_a_close_in_many_parts_reads_each_event_of_a_segment_by_hash_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    count = 40_000
+    monkeypatch.setattr("sinks.formats.segments._BATCH_ROWS", count // 2)
+    monkeypatch.setattr("pipeline.join.parts.PART_EVENTS", count // 8)
+    storage = MemoryStorage()
+    numbers = np.arange(count)
+    events = rows("exposure", numbers % 4_000, START + numbers, [], dict.fromkeys(TOPICS.values(), 0))
+    segment = write_segment(storage, [events], stamp(), by_hash=True)
+    assert segment is not None
+    source = stored(segment, storage.source(segment))
+    read, written = [], []
+
+    def counted(batch, columns):
+        found = batch(columns)
+        read.append(len(found) if "checksum" in columns else 0)
+        return found
+
+    given = replace(due(), new=[replace(source, batches=[partial(counted, batch) for batch in source.batches])])
+    close(given, lambda table, rows: written.append(len(rows)) if table == "events" else None)
+    assert (sum(read), sum(written), len(written)) == (count, count, 8)
+    assert max(written) < 1.2 * count / 8
 
 
 def large(count: int, size: int) -> Iterator[pa.Table]:

@@ -1,0 +1,175 @@
+"""Selects the units of which a close may decide something, and divides them into parts that fit into memory.
+
+A part is a range of unit hashes. Large partitions store their events by these ranges, so that a part reads few batches
+of each segment: see `write_segment`. Outside of a part, each open event takes a few bytes.
+"""
+
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain
+from math import ceil
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.errors import OutOfMemory
+from pipeline.join.open_events import CloseInput, RowIds, count_rows, rows_at, rows_where, scan
+from sinks.formats.arrays import Booleans, Coded, times
+from sinks.formats.parquet import gathered
+from sinks.formats.segments import RESIDUE, Source, hash_ranges
+
+PART_EVENTS: Final = 600_000
+"""The most events of a part. More save no CPU time, and these fit into the memory that reading has left free."""
+
+_EVENT_BYTES: Final = 450
+"""Taken by each event of a part, beside the texts of its IDs."""
+
+_MOST_PARTS: Final = 2**16 - 1
+
+_MANY: Final = 10
+"""Where more than one event in so many is due, taking all events costs less than selecting those of due units."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """All events and closed windows of some units."""
+
+    row_ids: RowIds
+    closed_windows: pa.Table
+    """Rows of `RESIDUE`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Selection:
+    """Which rows belong to the selected units."""
+
+    events: Booleans
+    closed_windows: Booleans
+
+
+def parts(given: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[Part]:
+    """Yield the units of which something may be decided, in parts that fit into `memory` bytes.
+
+    Raises OutOfMemory before a part that takes more than that and more than `free()` bytes.
+    """
+    selection = _select_units(given)
+    events = np.count_nonzero(selection.events)
+    if not events:
+        return
+
+    event_bytes = _EVENT_BYTES + 2 * _count_id_bytes(given.sources, selection.events) // events
+    count = min(ceil(max(events / PART_EVENTS, events * event_bytes / memory)), _MOST_PARTS)
+    part_of_event = _assign_parts(given.sources, selection.events, count)
+    part_of_window = _assign_parts(given.residue, selection.closed_windows, count)
+
+    for number in sorted(set(pc.unique(part_of_event).to_pylist()) - {count}):
+        row_ids = np.flatnonzero(part_of_event == number)
+        needed = len(row_ids) * event_bytes
+        if needed > memory and needed > free():
+            raise OutOfMemory(
+                f"partition {given.partition}: to close a unit with up to {len(row_ids):,} events takes "
+                f"{needed / 1e9:.1f} GB, {free() / 1e9:.1f} GB are free; give the worker more memory"
+            )
+        yield Part(row_ids, rows_at(given.residue, np.flatnonzero(part_of_window == number), RESIDUE.names))
+
+
+def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/sys/fs/cgroup")) -> int:
+    """Return the bytes that can still be allocated: of the machine, or of the container if that has fewer.
+
+    Without these files, as on systems other than Linux, there is no bound.
+    """
+    free = sys.maxsize
+    with suppress(OSError):
+        fields = dict(line.split(":", 1) for line in machine.read_text().splitlines())
+        free = int(fields["MemAvailable"].split()[0]) * 1024
+    with suppress(OSError, ValueError):  # "max" if the container has no bound of its own
+        most = int((container / "memory.max").read_text())
+        cache = dict(line.split() for line in (container / "memory.stat").read_text().splitlines())["inactive_file"]
+        free = min(free, most - int((container / "memory.current").read_text()) + int(cache))
+    return free
+
+
+def _count_id_bytes(sources: Sequence[Source], is_selected: Booleans) -> int:
+    """Return the size of the selected events' IDs. The rest of an event always takes about the same in a part."""
+    return sum(ids.nbytes for _, ids in rows_where(sources, is_selected, ["unit_id", "event_id"]))
+
+
+def _assign_parts(sources: Sequence[Source], is_selected: Booleans, count: int) -> npt.NDArray[np.unsignedinteger]:
+    """Return which of `count` parts each row is in; `count` for rows that are not selected."""
+    part = np.full(len(is_selected), count, np.min_scalar_type(count))
+    for row_ids, rows in rows_where(sources, is_selected, ["unit_hash"]):
+        part[row_ids] = hash_ranges(rows, count)
+    return part
+
+
+# ── The units that a close may decide ─────────────────────────────────────────────────────────────────────────────────
+
+
+def _select_units(given: CloseInput) -> _Selection:
+    """Select the units with an event that is late, closes its window or expires now, and those that have returned.
+
+    That includes their events that are not due: each may decide what becomes of another.
+    """
+    is_due = _find_due_events(given)
+    if np.count_nonzero(is_due) * _MANY >= len(is_due):
+        return _Selection(np.ones_like(is_due), np.ones(count_rows(given.residue), np.bool_))
+
+    due = rows_where(given.sources, is_due, ["unit_hash"])
+    # A new event may belong to a closed window, and then it is late, however recent it is.
+    returned = rows_where(given.residue, _find_windows_with_new_events(given), ["unit_hash"])
+    units = pa.chunked_array([rows["unit_hash"].chunk(0) for _, rows in chain(due, returned)], pa.uint64())
+    return _Selection(_find_units(given.sources, units), _find_units(given.residue, units))
+
+
+def _find_due_events(given: CloseInput) -> Booleans:
+    """Return which events are late, expire now, or may close a window; time alone tells, so few columns are read."""
+    shortest: dict[str, int] = {}
+    for contract in given.contracts.values():
+        shortest[contract.flag_key] = min(contract.window_us, shortest.get(contract.flag_key, contract.window_us))
+    # The window of an exposure can only end by now if the shortest one does. An outcome expires later than that.
+    through = {
+        flag: max(given.late_through(flag) + given.allowed_earliness, given.due_through - shortest.get(flag, 0))
+        for flag in given.horizons
+    }
+
+    first_new = given.first_new
+    is_due = np.zeros(count_rows(given.sources), np.bool_)
+    for span, events in scan(given.sources, ["flag_key", "event_time"], max(through.values(), default=0)):
+        flag = Coded.of(events["flag_key"])
+        time = times(events["event_time"])
+        is_due[span] = time <= flag.numbers(through.__getitem__)
+        # Old segments still have decided events, which cost less to skip than to write the others again.
+        if span.start < first_new:
+            is_due[span] &= time > flag.numbers(given.decided_through)
+    return is_due
+
+
+def _find_windows_with_new_events(given: CloseInput) -> Booleans:
+    """Return which closed windows are of a unit that has a new event."""
+    has_new_events = np.zeros(count_rows(given.residue), np.bool_)
+    arrivals = chain.from_iterable(source.tables(["unit_hash"]) for source in given.new)
+    for arrived in gathered(arrivals, PART_EVENTS, sys.maxsize):
+        has_new_events |= _find_units(given.residue, arrived["unit_hash"])
+    return has_new_events
+
+
+def _find_units(sources: Sequence[Source], unit_hashes: pa.ChunkedArray) -> Booleans:
+    """Return which rows have one of these hashes."""
+    wanted = np.sort(unit_hashes.to_numpy())
+    # Most rows are of other units. A table of bits excludes them in a fraction of the time that a search takes.
+    is_likely = np.zeros(2**20, np.bool_)  # by the highest bits: small enough for a processor's cache
+    is_likely[wanted >> 44] = True
+
+    is_wanted = np.zeros(count_rows(sources), np.bool_)
+    for span, rows in scan(sources, ["unit_hash"]):
+        hashes = rows["unit_hash"].to_numpy()
+        likely = np.flatnonzero(is_likely[hashes >> 44])
+        nearest = wanted.take(wanted.searchsorted(hashes[likely]), mode="clip")
+        is_wanted[span.start + likely] = nearest == hashes[likely]
+    return is_wanted
