@@ -146,8 +146,12 @@ class Settings(BaseModel):
     max_buffered_bytes: Size = _setting(
         "1GiB", "Bytes of events in memory at which reading waits for a checkpoint; at most 48 MiB per partition"
     )
-    close_rows: int = _setting(500_000, "Close windows earlier if they have this many events", gt=0)
-    memory_limit: Size = _setting("1GB", "Memory for one close or compaction; 1 GB handles 2 million events")
+    close_rows: int = _setting(
+        500_000, "Close windows earlier if they have this many events, and half of all open ones", gt=0
+    )
+    memory_limit: Size = _setting(
+        "1GB", "Memory limit of one close or compaction; a close rarely takes more than 200 MB"
+    )
 
     reroute: bool = _setting(
         "true", "Copy misplaced records to their right partition; if false, they become dead letters"

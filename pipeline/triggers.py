@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from contracts.times import LATEST
 from sinks.committing.manifest import Manifest
 
 if TYPE_CHECKING:
@@ -56,6 +57,9 @@ def close_is_due(  # noqa: PLR0913 - everything the decision depends on
 
     `waited` is the time since its last close, and `took` how long that took. `buffered` is the number of events read
     since the last checkpoint. A close is due every `interval`, and as soon as `due_rows` events can be decided.
+
+    An early close reads all open events, so it also waits until half of them can be decided. Otherwise the cost per
+    event of a backlog would grow with its size.
     """
     if watermark is None or waited < took * PAUSE_FACTOR:
         return False
@@ -64,7 +68,10 @@ def close_is_due(  # noqa: PLR0913 - everything the decision depends on
         has_judged_all &= not any(segment.awaits_close for segment in base.segments)
         if not base.segments or (watermark == base.closed_through and has_judged_all):
             return False
-    return waited >= interval or rows_due(base, watermark, lateness) >= due_rows
+    if waited >= interval:
+        return True
+    open_rows = rows_due(base, LATEST, lateness)
+    return rows_due(base, watermark, lateness) >= max(due_rows, open_rows // 2)
 
 
 def rows_due(base: Manifest, watermark: int, lateness: int) -> int:
@@ -79,5 +86,6 @@ def rows_due(base: Manifest, watermark: int, lateness: int) -> int:
     for segment in base.segments:
         first = max(segment.min_event_time, decided)
         span = max(segment.max_event_time - segment.min_event_time, 1)
-        total += segment.rows * min(max(through - first, 0), span) / span
+        last = min(segment.min_event_time + span, through)
+        total += segment.rows * max(last - first, 0) / span
     return int(total)

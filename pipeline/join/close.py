@@ -34,7 +34,7 @@ MEMORY: Final = 10**9
 _PIECES: Final = 24
 """The share of the memory that a piece of a table takes; with what is made of it, five times as much."""
 
-_PIECE_BYTES: Final = 24 * 2**20
+_PIECE_BYTES: Final = 16 * 2**20
 """The most that a piece takes. Each becomes a file for each of its days, which costs 4 ms."""
 
 DEAD_LETTERS: Final = pa.schema(

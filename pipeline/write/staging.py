@@ -28,7 +28,7 @@ from pipeline.write.unsaved import Unsaved
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Close, ContractUse, FileRef, Horizon, Manifest, ResidueRef, SegmentRef, merged
 from sinks.formats.arrays import Coded, table_of, times
-from sinks.formats.parquet import Stamp
+from sinks.formats.parquet import Stamp, gathered
 from sinks.formats.positions import as_ranges
 from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored, write_residue, write_segment
 from sinks.formats.tables import REFUSED, UNIT_EVENTS, stage_table
@@ -51,6 +51,10 @@ _CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
 Files with whole batches are read as fast as one large file. They are merged only to bound the number of open files,
 since that takes 0.7 µs per event.
 """
+
+_CHUNK_ROWS: Final = 8_000
+_CHUNK_BYTES: Final = 4 * 2**20
+"""Up to which batches in memory are combined, since reading one has a fixed cost."""
 
 
 class Staging:
@@ -247,8 +251,10 @@ class Staging:
 
 
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
-    """Return the events as one table; none without events."""
-    return [pa.Table.from_batches(events).unify_dictionaries().combine_chunks()] if events else []
+    """Return the events as one table; none without events. Only the small batches of live traffic are copied."""
+    batches = (pa.Table.from_batches([batch]) for batch in events)
+    chunks = [group.combine_chunks() for group in gathered(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
+    return [pa.concat_tables(chunks).unify_dictionaries()] if chunks else []
 
 
 # ── Which files later closes need ─────────────────────────────────────────────────────────────────────────────────────

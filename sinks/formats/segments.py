@@ -10,7 +10,7 @@ writing half of it. The files are half as large again.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, pairwise
 from math import ceil
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -147,7 +147,7 @@ def write_segment(
     """
     ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
     name = f"{stamp.segment}-{part}.arrow"
-    groups = _divided(pieces) if by_hash else _combined(pieces)
+    groups = map(_divide_by_hash, gathered(pieces, 2 * _BATCH_ROWS, _BATCH_BYTES)) if by_hash else _combine(pieces)
     written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
     if written is None:
         return None
@@ -167,7 +167,7 @@ def write_segment(
 def write_residue(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0) -> ResidueRef | None:
     """Write closed windows, rows of `RESIDUE`, as `write_segment` does events."""
     name = f"{stamp.segment}-{part}.residue.arrow"
-    written = _write(storage, name, _combined(pieces), RESIDUE, ["flag_key"], [("window_end", "max")])
+    written = _write(storage, name, _combine(pieces), RESIDUE, ["flag_key"], [("window_end", "max")])
     return written and ResidueRef(**dict(written[0]), flags=_latest(written[1], "window_end_max"))
 
 
@@ -193,20 +193,18 @@ def write_again(
     return tuple(filter(None, found))
 
 
-def _combined(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Yield the rows in groups of about a batch."""
-    for group in gathered(pieces, _BATCH_ROWS, _BATCH_BYTES):
-        yield group.combine_chunks()
+def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Return the rows in groups of about a batch."""
+    return map(pa.Table.combine_chunks, gathered(pieces, _BATCH_ROWS, _BATCH_BYTES))
 
 
-def _divided(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
-    """Yield the rows in groups that have a chunk for each range of hashes. Small groups have fewer ranges."""
-    full_group = 2 * _BATCH_ROWS
-    for group in gathered(pieces, full_group, _BATCH_BYTES):
-        ranges = hash_ranges(group, ceil(_RANGES * min(len(group) / full_group, 1)))
-        rows = group.take(np.argsort(ranges, kind="stable"))
-        bounds = accumulate(np.bincount(ranges), initial=0)
-        yield pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))
+def _divide_by_hash(group: pa.Table) -> pa.Table:
+    """Return the rows with a chunk for each range of hashes. Small groups have fewer ranges."""
+    fullness = min(len(group) / (2 * _BATCH_ROWS), 1)
+    ranges = hash_ranges(group, ceil(_RANGES * fullness))
+    rows = group.take(np.argsort(ranges, kind="stable"))
+    bounds = accumulate(np.bincount(ranges), initial=0)
+    return pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))
 
 
 def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residue
@@ -218,23 +216,35 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     ends: list[tuple[str, str]],
 ) -> tuple[StoredFile, pa.Table] | None:
     """Write the rows; return the file and the `ends` of its rows by `keys`, or None if there are no rows."""
-    first = next(groups, None)
-    if first is None:
+    group = next(groups, None)
+    if group is None:
         return None
-    rows, found, before = 0, [], _first_dictionaries(schema)
+
+    rows = 0
+    found = []
+    dictionaries = _first_dictionaries(schema)
     with (
         storage.write(name) as sink,
         pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,
         pa.ipc.new_file(buffer, schema, options=_OPTIONS) as file,
     ):
-        for group in chain([first], groups):
-            # The dictionary of a file can only grow, so each group begins with that of the one before.
-            before = pa.concat_tables([before.slice(length=0), group]).unify_dictionaries()
-            for batch in filter(len, before.to_batches(_BATCH_ROWS)):
-                file.write_batch(batch)
+        while group is not None:
+            dictionaries = _append(file, group, dictionaries)
             found.append(group.group_by(keys, use_threads=False).aggregate(ends))
             rows += len(group)
+            del group  # frees its memory before the next one is read
+            group = next(groups, None)
     return sink.file(name, rows), pa.concat_tables(found).unify_dictionaries()
+
+
+def _append(file: pa.RecordBatchFileWriter, rows: pa.Table, dictionaries: pa.Table) -> pa.Table:
+    """Write rows to a file that has the dictionaries of a table without rows; return those that it has then."""
+    # The dictionary of a file can only grow, so that of the rows must begin with it.
+    unified = pa.concat_tables([dictionaries, rows]).unify_dictionaries()
+    batches = [batch for batch in unified.to_batches(_BATCH_ROWS) if len(batch)]
+    for batch in batches:
+        file.write_batch(batch)
+    return pa.Table.from_batches([batches[-1].take(pa.array([], pa.int64()))])  # a slice would keep the rows
 
 
 @cache

@@ -220,7 +220,7 @@ def partition_by_day(rows: pa.Table, order: Order) -> Iterator[tuple[date, pa.Ta
     keys = [_small(days - first), *(_ranks(rows[name]) for name in order.by)]
     indices = np.lexsort(keys[::-1])
     if (np.diff(indices) != 1).any():
-        rows, days = rows.combine_chunks().take(pa.array(indices)), days[indices]
+        rows, days = rows.take(pa.array(indices)), days[indices]
     starts = np.flatnonzero(np.diff(days, prepend=days[0] - 1))
     for start, end in zip(starts, [*starts[1:], len(days)], strict=True):
         yield _EPOCH + timedelta(days=int(days[start])), rows.slice(start, end - start)

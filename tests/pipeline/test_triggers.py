@@ -73,6 +73,11 @@ def test_a_close_is_due_at_once_if_many_rows_are_due() -> None:
     assert not is_due(base(rows=19_000), half, waited=SECOND)
 
 
+def test_an_early_close_waits_until_half_of_the_open_rows_are_due() -> None:
+    assert not is_due(base(rows=200_000), NOON + (24 + 1 + 4) * HOUR, waited=SECOND)
+    assert is_due(base(rows=200_000), NOON + (24 + 1 + 5) * HOUR, waited=SECOND)
+
+
 def test_due_rows_are_those_of_windows_that_may_close() -> None:
     manifest = base(segments=2, rows=1_000)
     assert rows_due(manifest, NOON + 25 * HOUR, HOUR) == 0
@@ -86,3 +91,4 @@ def test_decided_rows_are_not_due_again() -> None:
     )
     assert rows_due(manifest, NOON + 30 * HOUR, HOUR) == 0
     assert rows_due(manifest, NOON + 35 * HOUR, HOUR) == 500
+    assert rows_due(manifest, NOON + 99 * HOUR, HOUR) == 500

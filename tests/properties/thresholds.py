@@ -20,6 +20,7 @@ SMALL = (
     (segments, "_BATCH_ROWS", (1, 2, 5)),
     (segments, "_BATCH_BYTES", (1, 2_000)),
     (staging, "_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
+    (staging, "_CHUNK_ROWS", (1, 3)),
     (staging, "PART_EVENTS", (0, 5)),
     (parts, "PART_EVENTS", (3, 20)),
     (parts, "_MANY", (0, 1, 1_000)),
