@@ -11,7 +11,7 @@ import typer
 from cli.console import JsonOption, print_table, say
 from contracts.comparison import Arm
 from contracts.errors import LakeError, SettingsError, UnknownFlag
-from contracts.figures import amount
+from contracts.figures import amount, in_unit
 from contracts.flags import Contract, load_contract
 from contracts.margins import Margin
 from pipeline.flag_directory import contracts_at
@@ -130,14 +130,16 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
     units = unit_name(contract.assignment_unit)
     rate = f", {found.units_a_day:,.0f} per day" if found.units_a_day else ""
     table = framed("", "control", "change", units, "days", *(["shown today"] if found.units else []))
+    measured_in = {metric.name: metric.measured_in for metric in contract.all_metrics}
     for metric in found.metrics:
+        unit = measured_in[metric.name]
         table.add_row(
             Text(label(metric.name, metric.quantile)),
-            amount(metric.control, metric.kind),
-            _amount(metric, metric.change.amount),
+            Text(_value(metric.control, metric, unit)),
+            Text(_difference(metric.change.amount, metric, unit)),
             f"{metric.units:,}" if metric.units else "–",
             f"{metric.days:,}" if metric.days else "–",
-            *([_amount(metric, metric.today)] if found.units else []),
+            *([Text(_difference(metric.today, metric, unit))] if found.units else []),
             style="bold" if metric.name == found.slowest else "",
         )
     lines = []
@@ -155,8 +157,14 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
     return Group(head, table, Text("\n" + "\n".join(lines)))
 
 
-def _amount(metric: "PlannedMetric", change: float | None) -> str:
+def _value(value: float | None, metric: "PlannedMetric", unit: str | None) -> str:
+    """Return a value of a metric with its unit of measurement."""
+    written = amount(value, metric.kind)
+    return written if value is None or metric.kind == "proportion" else in_unit(written, unit)
+
+
+def _difference(change: float | None, metric: "PlannedMetric", unit: str | None) -> str:
     """Return a change in points or per cent, or else in the metric's own unit."""
     if metric.change.is_relative:
         return amount(change, "relative")
-    return amount(change, "points" if metric.kind == "proportion" else metric.kind)
+    return amount(change, "points") if metric.kind == "proportion" else _value(change, metric, unit)

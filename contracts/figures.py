@@ -1,5 +1,6 @@
 """Values, shares and lengths of time as people read them, in all commands, pages and notifications."""
 
+from decimal import Decimal
 from typing import Final
 
 from contracts.durations import DAY, HOUR, MINUTE
@@ -8,6 +9,7 @@ _SMALL: Final = 1e-2
 _THOUSAND: Final = 1_000
 _TIME_UNITS: Final = ((DAY, "day", "d"), (HOUR, "hour", "h"), (MINUTE, "minute", "min"), (1_000_000, "second", "s"))
 _FEW: Final = 10
+_CURRENCIES: Final = {"USD": "$", "EUR": "€", "GBP": "£"}
 
 
 def amount(value: float | None, kind: str = "mean") -> str:
@@ -27,6 +29,16 @@ def amount(value: float | None, kind: str = "mean") -> str:
             return _number(value)
 
 
+def in_unit(number: str, unit: str | None) -> str:
+    """Return a written number with its unit of measurement, as in 840 ms or −$0.02."""
+    if unit is None:
+        return number
+    if symbol := _CURRENCIES.get(unit):
+        unsigned = number.lstrip("+−")
+        return number.removesuffix(unsigned) + symbol + unsigned
+    return f"{number} {unit}"
+
+
 def percent(value: float) -> str:
     """Return a share with three digits, as beside a threshold: 5.25%."""
     return f"{_number(value * 100)}%"
@@ -40,16 +52,20 @@ def share(value: float) -> str:
 def duration(microseconds: float, *, short: bool = False) -> str:
     """Return a length of time, as in 1 hour, 90 minutes or 2.5 days; `short` gives 1 h, 90 min or 2.5 d."""
     for size, name, symbol in _TIME_UNITS:
-        count = round(max(microseconds, 0) / size, 1)
+        count = max(microseconds, 0) / size
+        count = round(count, 1 if count < _FEW and size >= MINUTE else 0)
         unit = symbol if short else name if count == 1 else f"{name}s"
         if count == 1 or count >= 2:  # noqa: PLR2004 - 90 minutes read better than 1.5 hours
             break
-    return f"{count if count < _FEW else round(count):,g} {unit}"
+    return f"{count:,g} {unit}"
+
+
+def digits(value: float, most: int = 12) -> str:
+    """Return a number with at most so many significant digits, and never with an exponent."""
+    return f"{Decimal(f'{value or 0:.{most}g}'):,f}".replace("-", "−")
 
 
 def _number(value: float) -> str:
     if abs(value) >= _THOUSAND - 0.5:
-        text = f"{value:,.0f}"
-    else:
-        text = f"{value:.3g}" if abs(value) >= _SMALL else f"{value:.2g}"
-    return text.replace("-", "−")
+        return digits(round(value))
+    return digits(value, 3 if abs(value) >= _SMALL else 2)

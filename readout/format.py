@@ -6,13 +6,12 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Final
 from urllib.parse import quote
 
-from contracts.figures import amount
+from contracts.figures import amount, in_unit
 from readout.result import EffectRow
 
 _NEGLIGIBLE: Final = 1e-3  # percent
 _MOST: Final = 3  # names in a sentence
 _FAR: Final = timedelta(days=180)
-_CURRENCIES: Final = {"USD": "$", "EUR": "€", "GBP": "£"}
 
 
 def plain(name: str) -> str:
@@ -43,12 +42,7 @@ def measured(value: float | None, row: EffectRow) -> str:
 
 def with_unit(number: str, row: EffectRow) -> str:
     """Return a written number with the unit of a row's metric."""
-    if row.measured_in is None or row.kind == "proportion":
-        return number
-    if symbol := _CURRENCIES.get(row.measured_in):
-        digits = number.lstrip("+−")
-        return number.removesuffix(digits) + symbol + digits
-    return f"{number} {row.measured_in}"
+    return number if row.kind == "proportion" else in_unit(number, row.measured_in)
 
 
 def change(row: EffectRow) -> str:

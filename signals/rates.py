@@ -344,7 +344,7 @@ def _figures(signal: Signal) -> tuple[str, str, str, str]:
     share, allowed, newest = (percent(numbers.get(name, 0)) for name in ("share", "allowed", "lately"))
     lately = ""
     if numbers["lately"] > numbers.get("share", 0):
-        latest = duration(numbers["lately_minutes"] * MINUTE).removesuffix(f" {span.split()[1]}")
+        latest = duration(numbers["lately_minutes"] * MINUTE).removeprefix("1 ").removesuffix(f" {span.split()[1]}")
         lately = f" ({newest} in the last {latest})"
     return units, f"{share} of {units}", lately, allowed
 

@@ -11,6 +11,7 @@ from contracts.figures import amount, duration
     [
         ("0s", "0 seconds"),
         ("1s", "1 second"),
+        ("5s400ms", "5 seconds"),
         ("45s", "45 seconds"),
         ("61s", "1 minute"),
         ("90s", "90 seconds"),
@@ -44,6 +45,7 @@ def test_a_duration_is_written_as_a_flag_file_has_it(text):
         (12, "relative", "1,200%"),
         (-0.025, "points", "−2.5 points"),
         (10, "minutes", "10 min"),
+        (0.000025, "mean", "0.000025"),
         (999.7, "mean", "1,000"),
         (12345.6, "mean", "12,346"),
     ],
