@@ -117,6 +117,15 @@ def of_signal(readout: Readout, signal: SignalRow) -> str:
     return signal.summary
 
 
+def recent_signals(readout: Readout) -> list[tuple[str, SignalRow]]:
+    """Return what the recent signals report. Of those that report the same, the first stands for all."""
+    signals: dict[str, SignalRow] = {}
+    for signal in readout.signals:
+        if signal.recent:
+            signals.setdefault(of_signal(readout, signal), signal)
+    return [*signals.items()]
+
+
 def action(readout: Readout) -> str | None:
     """Return how to stop the harm; None if the next step stops nothing."""
     if readout.proposal not in {"pause", "roll_back"} or readout.imported:
@@ -229,7 +238,8 @@ def _when_known(readout: FullReadout, row: MetricRow) -> str:
 
 
 def unknowns_title(readout: FullReadout) -> str:
-    return "Harm that could be hiding" if readout.compared_state == "canary" else "Not known yet"
+    is_over = readout.next_step == "keep_control"
+    return "Harm that could be hiding" if readout.compared_state == "canary" or is_over else "Not known yet"
 
 
 def margins(readout: FullReadout) -> list[str]:

@@ -7,7 +7,9 @@ from markupsafe import Markup
 
 from readout.web.site import path_segment
 
-_COMMAND: Final = re.compile(r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status))\b")
+_COMMAND: Final = re.compile(
+    r"(evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status)|(?<!\S)--[a-z-]+ [\w:=-]+)\b"
+)
 
 
 def with_links(text: str, flag_key: str, home: str | None) -> Markup:

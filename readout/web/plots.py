@@ -8,7 +8,7 @@ from functools import partial
 from itertools import groupby, pairwise
 from typing import Final, NamedTuple
 
-from contracts.figures import share
+from contracts.figures import digits, share
 from readout.format import label, measured, moment, with_unit
 from readout.result import FullReadout, MetricRow, Readout, Trend
 from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
@@ -16,6 +16,7 @@ from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
 _COLORS: Final = 6  # in page.css
 _TIME_TICKS: Final = 5
 _LAST_TICK: Final = 84  # percent; a label that begins later does not fit on a phone
+_PIN_WIDTH: Final = 7  # percent, on a phone
 _LEAST_REACH: Final = 0.1  # of a value axis to each side, as a share of its middle
 _STATE_NAMES: Final = {"ab": "A/B test"}
 
@@ -73,6 +74,8 @@ class Marker(NamedTuple):
     kind: str
     text: str
     x: float
+    number: int
+    """That of its pin. Markers too close for a pin of their own share one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +149,14 @@ class ReleasePlots:
         """Return the milestones and the signals, in order of time."""
         events = [(each.at, str(each.kind), each.text) for each in self._readout.timeline.milestones]
         events += [(each.time, "alarm", f"Signal: {each.summary}") for each in self._readout.signals[:10]]
-        return [Marker(time, kind, text, self._x(time)) for time, kind, text in sorted(events)]
+        pins: list[float] = []
+        markers = []
+        for time, kind, text in sorted(events):
+            x = self._x(time)
+            if not pins or x - pins[-1] >= _PIN_WIDTH:
+                pins.append(x)
+            markers.append(Marker(time, kind, text, x, len(pins)))
+        return markers
 
     def _traffic(self) -> Plot:
         boxes = []
@@ -200,7 +210,7 @@ class ReleasePlots:
         unit = unit or (f" in {row.measured_in}" if row.measured_in else "")
         return Plot(
             title=f"{label(row.name, row.quantile)}: change with {row.variation}{unit}",
-            ticks=axis.ticks(lambda value: _number(value * scale, "+")),
+            ticks=axis.ticks(lambda value: "+" * (value > 0) + digits(value * scale)),
             lines=[Line(color, line)],
             band=Line(color, [*low, *high[::-1]]),
             zero=axis.place(0),
@@ -235,12 +245,8 @@ def _widened(values: Sequence[float], row: MetricRow) -> tuple[float, float]:
 
 
 def _writer(row: MetricRow) -> Callable[[float], str]:
-    return _percent if row.kind == "proportion" else lambda value: with_unit(_number(value), row)
+    return _percent if row.kind == "proportion" else lambda value: with_unit(digits(value), row)
 
 
 def _percent(value: float) -> str:
-    return f"{_number(value * 100)}%"
-
-
-def _number(value: float, sign: str = "-") -> str:
-    return f"{value:{sign},.8g}".replace("-", "−") if value else "0"
+    return f"{digits(value * 100)}%"

@@ -70,6 +70,18 @@ def test_the_first_chart_shows_the_cause(slow):
     assert signal.summary not in first_screen, "a second rate would only confuse"
 
 
+def test_a_burst_of_signals_has_one_line_and_one_pin(browser, slow):
+    signal = SignalSeen("a" * 32, at(5), "candidate", "severe", "23% got a fallback", holds=True)
+    signals = [replace(signal, id=str(number) * 32, time=at(5 + number / 100)) for number in range(5)]
+    shown = browser.new_page(viewport={"width": 390, "height": 800})
+    shown.set_content(page(readout(replace(slow, signals=[*signals, replace(signal, time=at(2))])), home="./"))
+    assert shown.inner_text("header").count(signal.summary) == 1
+    earlier, burst = (pin.bounding_box() for pin in shown.locator(".pins b").all())
+    assert earlier["x"] + earlier["width"] <= burst["x"]
+    assert shown.locator(".milestones b").all_inner_texts() == ["1", *"22222"]
+    shown.close()
+
+
 def test_an_axis_does_not_turn_a_tie_into_a_gap(slow):
     result = readout(slow)
     days = [
@@ -135,6 +147,7 @@ def test_values_have_the_unit_that_the_flag_file_or_the_field_names(tmp_path, sl
 
 def test_commands_become_links_where_pages_are_served():
     text = "<b>Refused: see evidence dlq ls, or evidence signals ack 5dd5 --why TEXT."
+    assert with_links("Answer with --ignore x.", "a", None) == "Answer with <code>--ignore x</code>."
     ack = "<code>evidence signals ack 5dd5 --why TEXT</code>."
     link = '<a href="./dead-letters/a%2Fb">the dead letters</a>'
     assert with_links(text, "a/b", "./") == f"&lt;b&gt;Refused: see {link}, or {ack}"
