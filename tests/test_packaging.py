@@ -126,7 +126,7 @@ def test_files_that_the_image_copies_are_available(checkout: Path) -> None:
 
 def test_image_does_not_run_as_root(checkout: Path) -> None:
     users = re.findall(r"^USER (\S+)$", (checkout / "Dockerfile").read_text(), re.MULTILINE)
-    assert users[-1] == "10001:10001"
+    assert int(users[-1].partition(":")[0]) > 0  # Kubernetes can verify runAsNonRoot only for a number
 
 
 # the composition

@@ -17,6 +17,12 @@ from tests.operations.topics.world import Killed, World
 from tests.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
 
 
+@pytest.fixture(autouse=True)
+def _no_concurrent_readers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skip the pauses that let other processes finish listing a directory; nothing lists one meanwhile."""
+    monkeypatch.setattr("sinks.storage.local.LocalStorage.listing_s", 0)
+
+
 def forget(world: World, *ids: str, wait=lambda: "", **options) -> Erased:
     return Erasure(world.lake, ids, clock=world.clock, new_id=world.new_id, **options).run(wait)
 
