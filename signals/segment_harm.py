@@ -7,9 +7,8 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
-import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -27,12 +26,11 @@ from signals.rollbacks import is_abandoned, restarts
 from signals.signal import Signal
 from signals.windows import Floats, Sightings, together
 from sinks.formats.arrays import Booleans, Coded, Integers
-from sinks.query.flag_views import view_name
 from sinks.query.metrics import aggregated, as_counted
-from sinks.query.session import configure_for_entries
 from sinks.query.sql_text import literal, quoted
-from sinks.query.unit_views import units_query
-from sinks.views import reading
+
+if TYPE_CHECKING:
+    import duckdb
 
 LOOK: Final = HOUR
 """µs between two looks. Each has all units that came before it."""
@@ -94,11 +92,16 @@ class SegmentHarm(Detector[SegmentRule]):
         rule times the number of variations, plus the variation. `version` is that of the contract in the lake whose
         epoch counts; days before `since` (µs) are not read. Raises what `reading` raises.
         """
+        from sinks.views import reading  # noqa: PLC0415 - DuckDB takes a quarter of a worker's start
+
         read = partial(self._read_units, version or self.contract.version)
         with reading(lake, read, flag=self.contract.flag_key, flag_views=False, since=since) as found:
             return together([]) if found is None else self._as_series(found)
 
-    def _read_units(self, version: str, connection: duckdb.DuckDBPyConnection) -> pa.Table | None:
+    def _read_units(self, version: str, connection: "duckdb.DuckDBPyConnection") -> pa.Table | None:
+        from sinks.query.session import configure_for_entries  # noqa: PLC0415
+        from sinks.query.unit_views import units_query  # noqa: PLC0415
+
         configure_for_entries(connection)
         connection.execute("SET threads = 1")  # it runs beside a worker
         rows = connection.sql("SELECT contract_version, epoch, text FROM source.contracts ORDER BY rowid").fetchall()
@@ -190,6 +193,8 @@ class SegmentHarm(Detector[SegmentRule]):
         return by_variation(self.affected(signal)[0], f"{average} AS {name}")
 
     def affected(self, signal: Signal) -> tuple[str, str]:
+        from sinks.query.flag_views import view_name  # noqa: PLC0415
+
         metric, name = self.metric, quoted(self.rule.metric)
         units = _UNITS.format(
             metric=name,

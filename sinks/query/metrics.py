@@ -7,7 +7,6 @@ from typing import Final, assert_never
 from contracts.aggregates import Aggregate, traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from sinks.query.conditions import in_entries, in_map, meets
-from sinks.warehouse.views import relation
 
 EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
@@ -86,6 +85,8 @@ def sources_of(
 
     `by_unit` are the events that may name no flag; None if any may.
     """
+    from sinks.warehouse.views import relation  # noqa: PLC0415 - loads DuckDB, which a worker may not need
+
     groups: dict[tuple[str | None, str | None], list[Column]] = {(None, None): []}
     for number, (title, metric) in enumerate(metrics.items()):
         is_by_unit = by_unit is None or metric.unit is not None or (metric.reads, metric.event) in by_unit
