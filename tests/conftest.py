@@ -1,6 +1,7 @@
 """Fixtures for all tests: brokers, a clean environment, the profiles of hypothesis."""
 
 import atexit
+import gc
 import os
 import shutil
 import sys
@@ -63,6 +64,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.nodeid.startswith(SLOW) and not item.nodeid.startswith(QUICK):
             item.add_marker(pytest.mark.slow)
     items.sort(key=lambda item: not {"kafka", "embedded"} & {mark.name for mark in item.iter_markers()})
+
+
+def pytest_collection_finish() -> None:
+    """Exempt the imported modules and collected tests from garbage collection, which would keep scanning them."""
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)
