@@ -136,7 +136,7 @@ every_record AS (
     -- The join has removed the copies among these.
     SELECT
         * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"),
-        window_start AS dated_at, hash(kind, "offset") AS keyless_copy
+        window_start AS dated_at, if(getvariable('has_keyless') IS NOT FALSE, hash(kind, "offset"), 0) AS keyless_copy
     FROM events
     UNION ALL BY NAME
     SELECT *, event_time AS dated_at, if(checksum IS NULL, hash(kind, event_time, event, guardrail, variation, "values"), 0) AS keyless_copy
