@@ -67,5 +67,5 @@ def digits(value: float, most: int = 12) -> str:
 
 def _number(value: float) -> str:
     if abs(value) >= _THOUSAND - 0.5:
-        return digits(round(value))
+        return digits(round(value, 0))
     return digits(value, 3 if abs(value) >= _SMALL else 2)

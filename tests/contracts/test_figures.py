@@ -48,6 +48,7 @@ def test_a_duration_is_written_as_a_flag_file_has_it(text):
         (0.000025, "mean", "0.000025"),
         (999.7, "mean", "1,000"),
         (12345.6, "mean", "12,346"),
+        (float("inf"), "mean", "Infinity"),
     ],
 )
 def test_a_value_is_written_by_its_kind(value, kind, text):
