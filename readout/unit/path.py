@@ -181,6 +181,7 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         problem=horizon.unread.get(metric.name),
         records=[msgspec.convert(row, RecordOfUnit).place for row in _decisive(metric, read)],
         is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
+        measured_in=metric.measured_in,
     )
 
 

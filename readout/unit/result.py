@@ -75,6 +75,7 @@ class MetricOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     """Where the records are that the value is from."""
     is_deleted: bool = False
     """Whether there is no value because events of that time were deleted."""
+    measured_in: str | None = None
 
 
 class UnderFlag(msgspec.Struct, frozen=True, kw_only=True):

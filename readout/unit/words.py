@@ -9,7 +9,7 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.figures import amount
+from contracts.figures import amount, in_unit
 from readout.format import capital, day, listed, moment
 from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
 
@@ -68,7 +68,9 @@ def metric_value(metric: MetricOfUnit) -> str:
         return "not known any more"
     if metric.value is None:
         return "none came" if metric.unit is None else f"none; each {metric.unit} counts once, with its first unit"
-    return yes_or_no(metric.value) if metric.kind == "proportion" else amount(metric.value, metric.kind)
+    if metric.kind == "proportion":
+        return yes_or_no(metric.value)
+    return in_unit(amount(metric.value, metric.kind), metric.measured_in)
 
 
 def numbers(under: UnderFlag, metric: MetricOfUnit) -> str:
