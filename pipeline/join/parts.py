@@ -24,7 +24,7 @@ from sinks.formats.arrays import Booleans, Coded, times
 from sinks.formats.parquet import gathered
 from sinks.formats.segments import RESIDUE, Source, hash_ranges
 
-PART_EVENTS: Final = 600_000
+PART_EVENTS: Final = 500_000
 """The most events of a part. More save no CPU time, and these fit into the memory that reading has left free."""
 
 _EVENT_BYTES: Final = 450

@@ -99,7 +99,7 @@ class Staging:
 
     def write_events(self) -> None:
         """Write the new events as a segment, for a later close."""
-        self._segments += self._written(self._write_segment, _as_tables(self._unsaved.events))
+        self._segments += self._written(self._write_segment, _as_pieces(self._unsaved.events))
 
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
         """Close up to the watermark, and write what that decides, a part at a time, and what it leaves open."""
@@ -252,9 +252,12 @@ class Staging:
 
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
     """Return the events as one table; none without events. Only the small batches of live traffic are copied."""
-    batches = (pa.Table.from_batches([batch]) for batch in events)
-    chunks = [group.combine_chunks() for group in gathered(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
+    chunks = [group.combine_chunks() for group in gathered(_as_pieces(events), _CHUNK_ROWS, _CHUNK_BYTES)]
     return [pa.concat_tables(chunks).unify_dictionaries()] if chunks else []
+
+
+def _as_pieces(events: Sequence[pa.RecordBatch]) -> Iterator[pa.Table]:
+    return (pa.Table.from_batches([batch]) for batch in events)
 
 
 # ── Which files later closes need ─────────────────────────────────────────────────────────────────────────────────────
