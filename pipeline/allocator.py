@@ -29,7 +29,7 @@ def hold_memory() -> None:
 def release_memory() -> None:
     """Return the free pages of the heap to the system, before work that needs buffers of other sizes.
 
-    Reading leaves gaps that are too small for the arrays of a close, so the heap would grow to hold both.
+    Earlier work leaves gaps that are too small for the arrays of a close, so the heap would grow to hold both.
     """
     malloc_trim = getattr(_LIBC, "malloc_trim", None)
     if malloc_trim is not None:

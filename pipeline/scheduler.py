@@ -18,7 +18,6 @@ from typing import Any, Final
 from contracts.durations import HOUR
 from contracts.errors import Fenced, StorageUnavailable
 from contracts.times import format_time
-from pipeline.allocator import release_memory
 from pipeline.backlog import Backlog
 from pipeline.clock import Clock
 from pipeline.maintenance import tolerated
@@ -217,8 +216,6 @@ class Scheduler:
         if closes == "nothing" and is_bucket(self.settings.lake):
             return await loop.run_in_executor(self._io_threads, checkpoint)
         async with self.cpu_lock:
-            if closes != "nothing":
-                release_memory()
             return await loop.run_in_executor(self._cpu_thread, checkpoint)
 
     async def _do_chores(self, owned: OwnedPartition) -> None:

@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.records import unframed
+from pipeline.allocator import release_memory
 from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts, kept_attributes
 from pipeline.join.fates import FATES, JOINED, LATE, NO_EXPOSURE, UNDECIDED, Events, Fates, decide, read_events
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
@@ -36,6 +37,9 @@ _PIECES: Final = 24
 
 _PIECE_BYTES: Final = 16 * 2**20
 """The most that a piece takes. Each becomes a file for each of its days, which costs 4 ms."""
+
+_LARGE_PART: Final = 300_000
+"""Events from which a part needs more memory than reading does."""
 
 DEAD_LETTERS: Final = pa.schema(
     [
@@ -88,6 +92,8 @@ def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[
     size = min(memory // _PIECES, _PIECE_BYTES)
     fate = np.full(count_rows(given.sources), UNDECIDED, np.int8)
     for part in parts(given, memory, free):
+        if len(part.row_ids) > _LARGE_PART:
+            release_memory()
         fate[part.row_ids] = _close_units(given, part, write, size)
     _write_unjoined(given, fate, write, size)
 

@@ -24,8 +24,8 @@ from sinks.formats.arrays import Booleans, Coded, times
 from sinks.formats.parquet import gathered
 from sinks.formats.segments import RESIDUE, Source, hash_ranges
 
-PART_EVENTS: Final = 500_000
-"""The most events of a part. More save no CPU time, and these fit into the memory that reading has left free."""
+PART_EVENTS: Final = 600_000
+"""The most events of a part. They take about 130 MB, as reading a backlog does; more save little CPU time."""
 
 _EVENT_BYTES: Final = 450
 """Taken by each event of a part, beside the texts of its IDs."""
@@ -67,6 +67,7 @@ def parts(given: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[P
     count = min(ceil(max(events / PART_EVENTS, events * event_bytes / memory)), _MOST_PARTS)
     part_of_event = _assign_parts(given.sources, selection.events, count)
     part_of_window = _assign_parts(given.residue, selection.closed_windows, count)
+    del selection  # a byte for each open event
 
     for number in sorted(set(pc.unique(part_of_event).to_pylist()) - {count}):
         row_ids = np.flatnonzero(part_of_event == number)
