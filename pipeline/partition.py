@@ -107,6 +107,7 @@ class Partition:
         )
         self.relay_limit = RelayLimit(self.number, options.out_of_orderness)
         self._saved_watermark = manifest.watermark
+        self._unread: dict[str, int] = {}  # offsets by topic, according to its last fetch
         self._undecoded: dict[str, _Undecoded] = {}  # by topic, the oldest first
         self.unsaved = Unsaved()
         """What was read since the last freeze; its `rows` and `size` include records that wait to be decoded."""
@@ -130,6 +131,7 @@ class Partition:
         if fetched.start != expected:
             return fetched.start < expected
 
+        self._unread[topic] = fetched.end - fetched.next_offset
         if fetched.next_offset > expected:
             self._move_offset(topic, fetched, mono)
         if fetched.records:
@@ -152,6 +154,7 @@ class Partition:
         self.decode()
         frozen = self.unsaved
         frozen.next_offsets = dict(self.next_offsets)
+        frozen.unread = sum(self._unread.values())
         frozen.watermark = self._saved_watermark = self.advance(mono)
         self.unsaved = Unsaved()
         return frozen

@@ -38,8 +38,8 @@ _PIECES: Final = 24
 _PIECE_BYTES: Final = 16 * 2**20
 """The most that a piece takes. Each becomes a file for each of its days, which costs 4 ms."""
 
-_LARGE_PART: Final = 300_000
-"""Events from which a part needs more memory than reading does."""
+_MANY_EVENTS: Final = 300_000
+"""From which a close may need more memory than reading does."""
 
 DEAD_LETTERS: Final = pa.schema(
     [
@@ -91,9 +91,10 @@ def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[
     """
     size = min(memory // _PIECES, _PIECE_BYTES)
     fate = np.full(count_rows(given.sources), UNDECIDED, np.int8)
+    if len(fate) > _MANY_EVENTS:
+        release_memory()
+
     for part in parts(given, memory, free):
-        if len(part.row_ids) > _LARGE_PART:
-            release_memory()
         fate[part.row_ids] = _close_units(given, part, write, size)
     _write_unjoined(given, fate, write, size)
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
-from math import ceil
 from pathlib import Path
 from typing import Final
 
@@ -22,15 +21,13 @@ from contracts.errors import OutOfMemory
 from pipeline.join.open_events import CloseInput, RowIds, count_rows, rows_at, rows_where, scan
 from sinks.formats.arrays import Booleans, Coded, times
 from sinks.formats.parquet import gathered
-from sinks.formats.segments import RESIDUE, Source, hash_ranges
+from sinks.formats.segments import RESIDUE, Source, count_ranges, hash_ranges
 
 PART_EVENTS: Final = 600_000
 """The most events of a part. They take about 130 MB, as reading a backlog does; more save little CPU time."""
 
 _EVENT_BYTES: Final = 450
 """Taken by each event of a part, beside the texts of its IDs."""
-
-_MOST_PARTS: Final = 2**16 - 1
 
 _MANY: Final = 10
 """Where more than one event in so many is due, taking all events costs less than selecting those of due units."""
@@ -64,7 +61,7 @@ def parts(given: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[P
         return
 
     event_bytes = _EVENT_BYTES + 2 * _count_id_bytes(given.sources, selection.events) // events
-    count = min(ceil(max(events / PART_EVENTS, events * event_bytes / memory)), _MOST_PARTS)
+    count = count_ranges(max(events / PART_EVENTS, events * event_bytes / memory))
     part_of_event = _assign_parts(given.sources, selection.events, count)
     part_of_window = _assign_parts(given.residue, selection.closed_windows, count)
     del selection  # a byte for each open event

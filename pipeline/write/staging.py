@@ -88,8 +88,8 @@ class Staging:
         self._parts = defaultdict[object, Iterator[int]](count)
         """By kind of file: numbers for the parts of this checkpoint."""
 
-        may_close_in_parts = sum(segment.rows for segment in base.segments) > PART_EVENTS
-        self._write_segment = partial(write_segment, by_hash=may_close_in_parts)
+        expected_events = sum(segment.rows for segment in base.segments) + unsaved.rows + unsaved.unread
+        self._write_segment = partial(write_segment, by_hash=expected_events > PART_EVENTS)  # for a close in parts
 
         self._contracts = contracts
         self._uses = dict(base.contracts)
@@ -99,7 +99,7 @@ class Staging:
 
     def write_events(self) -> None:
         """Write the new events as a segment, for a later close."""
-        self._segments += self._written(self._write_segment, _as_pieces(self._unsaved.events))
+        self._segments += self._written(self._write_segment, _as_tables(self._unsaved.events))
 
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
         """Close up to the watermark, and write what that decides, a part at a time, and what it leaves open."""
@@ -252,12 +252,9 @@ class Staging:
 
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
     """Return the events as one table; none without events. Only the small batches of live traffic are copied."""
-    chunks = [group.combine_chunks() for group in gathered(_as_pieces(events), _CHUNK_ROWS, _CHUNK_BYTES)]
+    batches = (pa.Table.from_batches([batch]) for batch in events)
+    chunks = [group.combine_chunks() for group in gathered(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
     return [pa.concat_tables(chunks).unify_dictionaries()] if chunks else []
-
-
-def _as_pieces(events: Sequence[pa.RecordBatch]) -> Iterator[pa.Table]:
-    return (pa.Table.from_batches([batch]) for batch in events)
 
 
 # ── Which files later closes need ─────────────────────────────────────────────────────────────────────────────────────

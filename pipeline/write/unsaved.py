@@ -32,6 +32,8 @@ class Unsaved:
     """By topic, at the freeze."""
     watermark: int | None = None
     """At the freeze."""
+    unread: int = 0
+    """Offsets that the topics have after `next_offsets`, as far as known."""
     events: list[pa.RecordBatch] = field(default_factory=list)
     unit_events: list[pa.RecordBatch] = field(default_factory=list)
     """The events that name their unit alone."""

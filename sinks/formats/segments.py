@@ -7,6 +7,7 @@ The format is Arrow's own, since a close reads few columns of many files: that t
 writing half of it. The files are half as large again.
 """
 
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
@@ -75,8 +76,8 @@ _BATCH_ROWS: Final = 32_768
 _BATCH_BYTES: Final = 32 * 2**20
 """Large rows are read in smaller batches, which take no more memory."""
 
-_RANGES: Final = 8
-"""Of hashes, in a group of twice `_BATCH_ROWS` rows. With more, the fixed cost of a batch outweighs the gain."""
+_RANGE_ROWS: Final = 8_192
+"""The most rows of a batch that has one range of hashes, on average. With fewer, its fixed cost outweighs the gain."""
 
 _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
 """lz4 takes 0.4 µs and 80 bytes an event; without compression it is 0.2 µs and 440 bytes."""
@@ -128,8 +129,13 @@ def hashed(rows: pa.Table) -> pa.Table:
     return rows.append_column(UNIT_HASH, pa.chunked_array(hashes, UNIT_HASH.type))
 
 
+def count_ranges(least: float) -> int:
+    """Return a number of hash ranges that is at least this. It is a power of two, so that ranges of any size align."""
+    return 1 << min(ceil(least) - 1, 2**16 - 1).bit_length()
+
+
 def hash_ranges(rows: pa.Table, count: int) -> npt.NDArray[np.uint16]:
-    """Return into which of so many equal ranges the hash of each row's unit falls; there are at most 65,536."""
+    """Return into which of so many equal ranges the hash of each row's unit falls."""
     highest_bits = rows["unit_hash"].to_numpy() >> 32
     return (highest_bits * np.uint64(count) >> 32).astype(np.uint16)  # type: ignore[no-any-return]
 
@@ -147,7 +153,7 @@ def write_segment(
     """
     ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
     name = f"{stamp.segment}-{part}.arrow"
-    groups = map(_divide_by_hash, gathered(pieces, 2 * _BATCH_ROWS, _BATCH_BYTES)) if by_hash else _combine(pieces)
+    groups = map(_divide_by_hash, gathered(pieces, sys.maxsize, _BATCH_BYTES)) if by_hash else _combine(pieces)
     written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
     if written is None:
         return None
@@ -199,9 +205,8 @@ def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
 
 
 def _divide_by_hash(group: pa.Table) -> pa.Table:
-    """Return the rows with a chunk for each range of hashes. Small groups have fewer ranges."""
-    fullness = min(len(group) / (2 * _BATCH_ROWS), 1)
-    ranges = hash_ranges(group, ceil(_RANGES * fullness))
+    """Return the rows with a chunk for each range of hashes."""
+    ranges = hash_ranges(group, count_ranges(len(group) / _RANGE_ROWS))
     rows = group.take(np.argsort(ranges, kind="stable"))
     bounds = accumulate(np.bincount(ranges), initial=0)
     return pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))

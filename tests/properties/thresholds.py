@@ -19,6 +19,7 @@ SMALL = (
     (event_batch, "_MOST", (1, 3)),
     (segments, "_BATCH_ROWS", (1, 2, 5)),
     (segments, "_BATCH_BYTES", (1, 2_000)),
+    (segments, "_RANGE_ROWS", (1, 3)),
     (staging, "_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
     (staging, "_CHUNK_ROWS", (1, 3)),
     (staging, "PART_EVENTS", (0, 5)),

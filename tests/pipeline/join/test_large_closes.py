@@ -107,7 +107,6 @@ def test_metrics_without_outcomes_take_little_memory() -> None:
 
 def test_a_close_in_many_parts_reads_each_event_of_a_segment_by_hash_once(monkeypatch: pytest.MonkeyPatch) -> None:
     count = 40_000
-    monkeypatch.setattr("sinks.formats.segments._BATCH_ROWS", count // 2)
     monkeypatch.setattr("pipeline.join.parts.PART_EVENTS", count // 8)
     storage = MemoryStorage()
     numbers = np.arange(count)
