@@ -32,10 +32,9 @@ class Coded:
         coded = array.dictionary_encode()
         codes = coded.indices.fill_null(len(coded.dictionary)).to_numpy()
         values = [*coded.dictionary.to_pylist(), None]
-        is_used = np.zeros(len(values), np.bool_)  # a dictionary may have more texts than the column
-        is_used[codes] = True
+        is_used = np.bincount(codes, minlength=len(values)) > 0  # a dictionary may have more texts than the column
         if not is_used[:-1].all():
-            codes = (np.cumsum(is_used) - 1)[codes]
+            codes = (np.cumsum(is_used) - 1).take(codes)
         return cls(codes, [*compress(values, is_used)])
 
     def at(self, rows: Integers | slice) -> "Coded":
@@ -48,11 +47,11 @@ class Coded:
 
     def where(self, rule: Callable[..., bool]) -> Booleans:
         """Return for which rows the rule holds. It takes a value, or all values of a combination."""
-        return np.array(self._answers(rule), np.bool_)[self.codes]
+        return np.array(self._answers(rule), np.bool_).take(self.codes)  # twice as fast as an index of 32 bits
 
     def numbers(self, rule: Callable[..., int]) -> Integers:
         """Return the number that the rule gives for each row."""
-        return np.array(self._answers(rule), np.int64)[self.codes]
+        return np.array(self._answers(rule), np.int64).take(self.codes)
 
     def texts(self, rule: Callable[..., str | None] = lambda text: text) -> pa.DictionaryArray:
         """Return the answers, which are texts or None, as dictionary codes."""

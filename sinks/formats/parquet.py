@@ -24,8 +24,10 @@ ROW_GROUP_ROWS: Final = 122_880
 BUFFER_BYTES: Final = 2**20
 """Pages are collected before they are written: each write takes the GIL from other threads."""
 
-UNREPEATED: Final = frozenset({"unit_id", "value", "trace_id", "event_id", "checksum"})
-"""Columns that a dictionary does not shrink."""
+UNREPEATED: Final = frozenset(
+    {"unit_id", "value", "trace_id", "event_id", "checksum", "values.key_value.value", "metrics.key_value.value"}
+)
+"""Leaf columns that a dictionary does not shrink."""
 
 FILTERED: Final = frozenset(
     {
@@ -169,7 +171,7 @@ def _options(schema: pa.Schema) -> dict[str, Any]:
         "compression": "zstd",
         "compression_level": 1,
         "write_batch_size": 8_192,  # rows: a tenth less time than with the default, 1,024
-        "use_dictionary": [leaf for field, leaf in leaves if field.name not in UNREPEATED and leaf not in deltas],
+        "use_dictionary": [leaf for _, leaf in leaves if leaf not in UNREPEATED and leaf not in deltas],
         "column_encoding": dict.fromkeys(deltas, "DELTA_BINARY_PACKED"),
         "write_statistics": [leaf for field, leaf in leaves if field.name in FILTERED],
         "store_schema": False,  # Parquet's own types say all; Arrow's copy is 3 KB a file
