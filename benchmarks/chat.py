@@ -25,11 +25,18 @@ flag:
 experiment:
   key: chat_test
   allocation: {control: 0.5, candidate: 0.5}
-  attributes: [plan]
+  minimumUnits: 1000
+  attributes: [plan, locale]
   metrics:
     solved: {event: answer, field: solved, kind: proportion, aggregate: each, window: 7d, goal: increase}
     cost: {event: answer, field: cost, kind: mean, aggregate: sum, window: 7d, goal: decrease}
+    latency:
+      {event: answer, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: each, window: 7d, goal: decrease}
   primaryMetric: solved
+  guardrailMetrics: [cost, latency]
+"""
+
+_RULES: Final = """\
   rollbackWhen:
     severe_quality_issue: {guardrails: [unsafe], confirmed: true}
     telemetry_missing: {for: 10m}
@@ -37,8 +44,8 @@ experiment:
     quality: {metric: solved, worseBy: 0.03}
 """
 
-NO_EVENTS: Final = Stream(SHAPES["plain"], 0, {"chat.yaml": FLAG})
-"""Gives `Testbed.prepare` the flag file."""
+NO_EVENTS: Final = Stream(SHAPES["plain"], 0, {"chat.yaml": FLAG + _RULES})
+"""Gives `Testbed.prepare` the flag file, with four rollback rules."""
 
 DAY: Final = 24 * HOUR
 DAYS: Final = 14

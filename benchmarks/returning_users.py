@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from benchmarks.chat import FLAG
 from benchmarks.open_events import START, TOPICS, Numbers, event_table
 from benchmarks.open_units import freeze
 from contracts.columns import EVENT
@@ -21,29 +22,7 @@ from sinks.formats.segments import hashed
 from sinks.storage import open_storage
 from tests.pipeline.lab import Lab
 
-CONTRACT: Final = load_contract(
-    """\
-flag:
-  key: chat
-  type: json
-  variations:
-    control: {modelRoute: a, promptVersion: p1, retrievalProfile: r1}
-    candidate: {modelRoute: b, promptVersion: p1, retrievalProfile: r1}
-  assignment: {unit: user_id}
-experiment:
-  key: chat_test
-  allocation: {control: 0.5, candidate: 0.5}
-  minimumUnits: 1000
-  attributes: [plan, locale]
-  metrics:
-    solved: {event: answer, field: solved, kind: proportion, aggregate: each, window: 7d, goal: increase}
-    cost: {event: answer, field: cost, kind: mean, aggregate: sum, window: 7d, goal: decrease}
-    latency: {event: answer, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: each, window: 7d, goal: decrease}
-  primaryMetric: solved
-  guardrailMetrics: [cost, latency]
-""",  # noqa: E501 - a metric a line
-    "chat.yaml",
-)
+CONTRACT: Final = load_contract(FLAG, "chat.yaml")
 
 _DAYS: Final = 14
 _CALLS_PER_CHECKPOINT: Final = 150_000

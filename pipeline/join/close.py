@@ -84,7 +84,7 @@ class Closed:
 def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[[], int] = free_memory) -> Closed:
     """Decide all that is due at `given.watermark`, and write it as rows of the tables facts, events and unjoined.
 
-    Takes some 10 ms, 0.05 µs an open event, and 1 to 2 µs an event of a unit of which something is decided. Units are
+    Takes some 10 ms, 0.1 µs an open event, and 1 to 2 µs an event of a unit of which something is decided. Units are
     decided in parts and rows are written in pieces, so it holds about 200 MB, or `memory` bytes if that is less.
 
     Raises OutOfMemory if a single unit has more events than fit.

@@ -64,6 +64,13 @@ def test_a_fetch_moves_the_next_offset() -> None:
     assert bench.partition.unsaved.size > 0
 
 
+def test_a_freeze_has_the_number_of_unread_offsets() -> None:
+    bench = Bench()
+    for topic, end in {"exposures": 70, "outcomes": 7}.items():
+        bench.partition.accept(topic, FetchPart(0, 1, [], end, at_end=False), NOON, 5)
+    assert bench.partition.freeze(0).unread == 69 + 6
+
+
 def test_few_records_wait_for_more_but_guardrails_do_not() -> None:
     bench = Bench(decode_bytes=1_000)
     bench.read("exposures", arrived(0, b"{"))

@@ -12,6 +12,7 @@ from pipeline.write.checkpoint import STEPS
 from sinks.committing.archives import LISTED, archived
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import LINGER, Close
+from sinks.formats.segments import stored
 from tests.pipeline.lab import HOUR, Lab, exposure, outcome
 from tests.sinks.rows import stamp
 
@@ -35,6 +36,17 @@ def test_a_checkpoint_without_close_keeps_events_in_a_segment() -> None:
     assert segment.rows == 6
     assert not lab.storage.list("tables")
     assert {topic.next_offset for topic in writer.base.topics.values()} == {3, 0}
+
+
+@pytest.mark.parametrize(("part_events", "is_divided"), [(6, False), (5, True)])
+def test_events_are_stored_by_hash_if_a_close_may_need_several_parts(monkeypatch, part_events, is_divided) -> None:
+    monkeypatch.setattr("pipeline.write.staging.PART_EVENTS", part_events)
+    monkeypatch.setattr("sinks.formats.segments._RANGE_ROWS", 1)
+    lab = lab_with_a_day()
+    writer = lab.reader()
+    lab.checkpoint(writer, close=False)
+    (segment,) = writer.base.segments
+    assert (len(stored(segment, lab.storage.source(segment)).batches) > 1) == is_divided
 
 
 def test_a_close_publishes_facts_and_keeps_open_events() -> None:
