@@ -1,6 +1,8 @@
 """Memory allocation in a worker's process."""
 
 import ctypes
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import pyarrow as pa
@@ -26,11 +28,13 @@ def hold_memory() -> None:
     pa.set_memory_pool(pa.system_memory_pool())
 
 
-def release_memory() -> None:
-    """Return the free pages of the heap to the system, before work that needs buffers of other sizes.
+@contextmanager
+def releasing_memory() -> Iterator[None]:
+    """Return the free pages of the heap to the system, before and after work that needs buffers of other sizes.
 
-    Earlier work leaves gaps that are too small for the arrays of a close, so the heap would grow to hold both.
+    Reading leaves gaps that are too small for the arrays of a close, so the heap would grow to hold both.
     """
-    malloc_trim = getattr(_LIBC, "malloc_trim", None)
-    if malloc_trim is not None:
-        malloc_trim(0)
+    malloc_trim = getattr(_LIBC, "malloc_trim", lambda _: None)
+    malloc_trim(0)
+    yield
+    malloc_trim(0)

@@ -119,7 +119,7 @@ class Scheduler:
             return None
 
         if self._is_close_due(owned, watermark, mono):
-            return self._checkpoint(owned, "due")
+            return self._close(owned)
         if self._is_checkpoint_due(owned, mono):
             return self._checkpoint(owned, "nothing")
         if not self._busy_with_chores and mono >= max(owned.chores_at, self._chores_at):
@@ -142,10 +142,12 @@ class Scheduler:
         )
 
     def _is_checkpoint_due(self, owned: OwnedPartition, mono: int) -> bool:
-        unsaved = owned.partition.unsaved
-        is_full = self.limits.buffer_is_full(unsaved.rows, unsaved.size, len(self.partitions.owned))
         is_old = owned.partition.age(mono) >= self.settings.checkpoint_interval
-        return is_full or is_old or unsaved.is_urgent
+        return self._is_buffer_full(owned) or is_old or owned.partition.unsaved.is_urgent
+
+    def _is_buffer_full(self, owned: OwnedPartition) -> bool:
+        unsaved = owned.partition.unsaved
+        return self.limits.buffer_is_full(unsaved.rows, unsaved.size, len(self.partitions.owned))
 
     async def _run(self, owned: OwnedPartition, work: Coroutine[Any, Any, None]) -> None:
         try:
@@ -174,6 +176,12 @@ class Scheduler:
 
         while await self._do_chore(owned, self.expire):
             pass
+
+    async def _close(self, owned: OwnedPartition) -> None:
+        """Close due windows. Write a full buffer first, or it would stay in memory during this and other closes."""
+        if self._is_buffer_full(owned):
+            await self._checkpoint(owned, "nothing")
+        await self._checkpoint(owned, "due")
 
     async def _checkpoint(self, owned: OwnedPartition, closes: Closes) -> None:
         """Freeze what a partition has read, write it to the lake, and report it."""

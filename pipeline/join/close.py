@@ -9,6 +9,7 @@ No clock, no Kafka, and no files but those that `CloseInput` names.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -19,7 +20,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.records import unframed
-from pipeline.allocator import release_memory
+from pipeline.allocator import releasing_memory
 from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts, kept_attributes
 from pipeline.join.fates import FATES, JOINED, LATE, NO_EXPOSURE, UNDECIDED, Events, Fates, decide, read_events
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
@@ -91,11 +92,9 @@ def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[
     """
     size = min(memory // _PIECES, _PIECE_BYTES)
     fate = np.full(count_rows(given.sources), UNDECIDED, np.int8)
-    if len(fate) > _MANY_EVENTS:
-        release_memory()
-
-    for part in parts(given, memory, free):
-        fate[part.row_ids] = _close_units(given, part, write, size)
+    with releasing_memory() if len(fate) > _MANY_EVENTS else nullcontext():
+        for part in parts(given, memory, free):
+            fate[part.row_ids] = _close_units(given, part, write, size)
     _write_unjoined(given, fate, write, size)
 
     horizons = {}
