@@ -7,11 +7,20 @@ python -m benchmarks.backlogs spellings [--users 5000]
 """
 
 import argparse
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack
+from typing import NamedTuple
 
 from benchmarks.chat import NO_EVENTS, SPELLINGS, fortnight
 from benchmarks.testbed import Testbed, Usage, start_testbed
 from operations.demo.traffic import Message
+
+
+class Backlog(NamedTuple):
+    """Published events, and the settings of a worker that reads them."""
+
+    settings: Mapping[str, str]
+    events: int
 
 
 def main() -> None:
@@ -20,25 +29,34 @@ def main() -> None:
     parser.add_argument("by", choices=["users", "spellings"])
     parser.add_argument("--users", type=int, help="in each backlog; by users, also ten times as many")
     options = parser.parse_args()
-    if options.by == "users":
-        users = options.users or 17_500
-        backlogs = {f"{count:,} users": fortnight(count) for count in (users, 10 * users)}
-    else:
-        backlogs = {name: fortnight(options.users or 5_000, name) for name in SPELLINGS}
-
-    print("| backlog | events | CPU µs per event | times the first | peak MB |\n|---|---:|---:|---:|---:|", flush=True)
     with start_testbed() as testbed:
-        _, start = _work(testbed, "empty", ())
-        costs = []
-        for number, (name, messages) in enumerate(backlogs.items()):
-            events, usage = _work(testbed, f"backlog{number}", messages)
-            costs.append((usage.cpu - start.cpu) / events * 1e6)
-            row = f"| {name} | {events:,} | {costs[-1]:.1f} | {costs[-1] / costs[0]:.2f} | {usage.peak / 1e6:,.0f} |"
-            print(row, flush=True)
+        [start] = _work(testbed, _publish(testbed, "empty", ()))
+        if options.by == "users":
+            _compare_sizes(testbed, options.users or 17_500, start)
+        else:
+            _compare_spellings(testbed, options.users or 5_000, start)
 
 
-def _work(testbed: Testbed, name: str, messages: Iterable[Message]) -> tuple[int, Usage]:
-    """Publish the messages and let a worker read them; return their number, and what it needed."""
+def _compare_sizes(testbed: Testbed, users: int, start: Usage) -> None:
+    print("| backlog | events | CPU µs per event | peak MB |\n|---|---:|---:|---:|", flush=True)
+    for count in (users, 10 * users):
+        backlog = _publish(testbed, f"users{count}", fortnight(count))
+        [usage] = _work(testbed, backlog)
+        cost = (usage.cpu - start.cpu) / backlog.events * 1e6
+        print(f"| {count:,} users | {backlog.events:,} | {cost:.1f} | {usage.peak / 1e6:,.0f} |", flush=True)
+
+
+def _compare_spellings(testbed: Testbed, users: int, start: Usage) -> None:
+    """Read each spelling at the same time as the plain one, since the speed of a shared machine drifts."""
+    print("| spelling | CPU µs per event | times the plain spelling |\n|---|---:|---:|", flush=True)
+    plain = _publish(testbed, "plain", fortnight(users))
+    for number, name in enumerate(SPELLINGS):
+        backlog = _publish(testbed, f"spelling{number}", fortnight(users, name))
+        cpu, plain_cpu = (usage.cpu - start.cpu for usage in _work(testbed, backlog, plain))
+        print(f"| {name} | {cpu / backlog.events * 1e6:.1f} | {cpu / plain_cpu:.2f} |", flush=True)
+
+
+def _publish(testbed: Testbed, name: str, messages: Iterable[Message]) -> Backlog:
     events = 0
 
     def counted() -> Iterator[Message]:
@@ -47,10 +65,17 @@ def _work(testbed: Testbed, name: str, messages: Iterable[Message]) -> tuple[int
             events += 1
             yield message
 
-    with testbed.run(testbed.prepare(name, NO_EVENTS, counted(), partitions=1)) as run:
-        run.start("evidence_pipeline", "worker", "--stop-at-end")
-        [usage] = run.wait()
-    return events, usage
+    settings = testbed.prepare(name, NO_EVENTS, counted(), partitions=1)
+    return Backlog(settings, events)
+
+
+def _work(testbed: Testbed, *backlogs: Backlog) -> list[Usage]:
+    """Let a worker read each backlog, all at the same time; return what they needed."""
+    with ExitStack() as stack:
+        runs = [stack.enter_context(testbed.run(backlog.settings)) for backlog in backlogs]
+        for run in runs:
+            run.start("evidence_pipeline", "worker", "--stop-at-end")
+        return [usage for run in runs for usage in run.wait()]
 
 
 if __name__ == "__main__":

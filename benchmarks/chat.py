@@ -107,9 +107,8 @@ SPELLINGS: Final = {
     "snake_case": Spelling(_snake_case),
     "a further text field": Spelling(lambda event: event | {"service": "chat"}),
     "numbers as strings": Spelling(_quoted),
-    "numbers for strings, a string for a list": Spelling(
-        lambda event: event | {"eventId": "<%(ms)d>", "segments": "web"}
-    ),
+    "a number for a string": Spelling(lambda event: event | {"eventId": "<%(ms)d>"}),
+    "a string for a list": Spelling(lambda event: event | {"segments": "web"}),
     "empty and omitted fields": Spelling(_without_defaults),
     "the served value as variation": Spelling(lambda event: event | {"variation": _SERVED}),
     "a schema ID": Spelling(prefix=_SCHEMA_ID),

@@ -7,7 +7,8 @@ valid event. `RecordJudge` says why a record is refused.
 
 from codecs import BOM_UTF8
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain
 from operator import attrgetter
 from types import MappingProxyType
@@ -26,7 +27,7 @@ from contracts.flags import ContractBook
 from contracts.records import Headers, Record, unframed
 from contracts.times import EARLIEST, LATEST, UNSET, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
-from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
+from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_cloudevent, open_envelope
 from pipeline.decode.event_batch import EventRows, NameCombinations, checksums_of, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import Insights
@@ -41,6 +42,10 @@ _NO_MAGIC_BYTE: Final = pa.scalar(b"\2", pa.binary())  # a value with a schema I
 
 
 _NONE: Final = pa.RecordBatch.from_arrays([pa.nulls(0, field.type) for field in EVENT], schema=EVENT)
+
+
+_Read = tuple[Struct, tuple[OddField, ...] | None]
+"""An event, and its odd fields if it has another form than services should send."""
 
 
 class Decoded(NamedTuple):
@@ -121,7 +126,9 @@ class Decoder:
             )
             rows = rows.where(~wrong)
         events = event_batch(kind, topic, rows, names, self._readers[kind])
-        others = {records[row].offset: fields for row, fields in odd.items() if not wrong[row]}
+        others = {records[row].offset: fields for row, fields in odd.items()}
+        for refusal in refusals:
+            others.pop(refusal.record.offset, None)
         if names.without_flag and (alone := np.isin(rows.combinations, names.without_flag)).any():
             return Decoded(events.filter(pa.array(~alone)), refusals, others, events.filter(pa.array(alone)))
         return Decoded(events, refusals, others)
@@ -151,7 +158,6 @@ class Decoder:
         """
         reader = self._readers[kind]
         spellings = self._spellings[kind]
-        insights = self._insights[kind]
         known = reader.blank
         refused: dict[int, Refusal] = {}
         odd: dict[int, tuple[OddField, ...]] = {}
@@ -163,15 +169,20 @@ class Decoder:
                 structs.extend(map(reader.decode, rest))
             except Exception:  # noqa: BLE001 - several types, which all mean: read this record alone
                 row = len(structs)
-                record = records[row]
                 text = texts[row]
-                learned = text and (insights.read(record.value or b"") or spellings.read(text))
-                read, fields = learned or self._read_alone(kind, record, now_us)
+                spelled = text and spellings.read(text)
+                read, fields = spelled or self._read_alone(kind, records[row], now_us)
                 if type(read) is Refusal:
                     refused[row], read = read, reader.blank
                 elif fields is not None:
                     odd[row] = fields
                 structs.append(read)
+                if not spelled:
+                    for read, fields in self._read_envelopes(kind, records, row + 1):
+                        if fields is not None:
+                            odd[len(structs)] = fields
+                        structs.append(read)
+                        next(rest)
         if reader.blank is not known:  # it learned names, for which the structs before that have no fields
             return self._read(kind, records, texts, now_us)
         return structs, refused, odd
@@ -198,23 +209,53 @@ class Decoder:
         self._spellings[kind].learn(None if SPEC_VERSION in given else given)  # it would read envelopes as events
         return _filled(reader.struct_of(verdict.event), verdict.envelope), verdict.odd
 
-    def _read_envelope(self, kind: Kind, record: Record) -> tuple[Struct, tuple[OddField, ...] | None] | None:
+    def _read_envelope(self, kind: Kind, record: Record) -> _Read | None:
         """Read an envelope whose event has known names and a known spelling; return None or raise for other records."""
         value = record.value
         if value is None or len(value) > self._judge.max_value_bytes:
             return None
+        if (insight := self._insights[kind].read(value)) is not None and not in_headers(record.headers):
+            return insight
+
         envelope = open_envelope(kind, value, record.headers, self.book)
-        if envelope is None:
+        read = None if envelope is None else self._read_opened(kind, envelope)
+        if read is None:
             return None
+        event, odd = read
+        if odd is not None:
+            self._insights[kind].learn(value, (event, odd))
+        elif value.startswith(BOM_UTF8):
+            odd = ()
+        return event, odd
+
+    def _read_envelopes(self, kind: Kind, records: Sequence[Record], first: int) -> Iterator[_Read]:
+        """Read on from row `first` for as long as records are usual CloudEvents or insights.
+
+        A producer wraps all its events alike, and to try the other readers first would take 2 µs for each.
+        """
+        read_insight = self._insights[kind].read
+        most = self._judge.max_value_bytes
+        with suppress(Exception):  # any type, which means: read this record alone
+            for row in range(first, len(records)):
+                value = records[row].value
+                headers = records[row].headers
+                if value is None or len(value) > most:
+                    return
+                if (envelope := open_cloudevent(value, headers)) is not None:
+                    read = self._read_opened(kind, envelope)
+                else:
+                    read = None if in_headers(headers) else read_insight(value)
+                if read is None:
+                    return
+                yield read
+
+    def _read_opened(self, kind: Kind, envelope: Opened) -> _Read | None:
+        """Read the event in an envelope, if it has known names and a known spelling."""
         try:
-            return _filled(self._readers[kind].decode(envelope.text), envelope), () if value[:3] == BOM_UTF8 else None
+            return _filled(self._readers[kind].decode(envelope.text), envelope), None
         except ValueError:
             spelled = self._spellings[kind].read(envelope.text)
-        if spelled is None:
-            return None
-        event, odd = spelled
-        self._insights[kind].learn(value, spelled)
-        return _filled(event, envelope), odd
+        return spelled and (_filled(spelled[0], envelope), spelled[1])
 
     def _refusal(self, kind: Kind, record: Record, now_us: int) -> Refusal:
         verdict = self._judge.judge(kind, record, now_us)

@@ -19,7 +19,7 @@ from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 from pydantic_core import from_json, to_json
@@ -33,7 +33,7 @@ from contracts.wire_forms import Json
 NO_FLAGS: Final = ContractBook()
 
 
-class Opened(NamedTuple):
+class Opened(msgspec.Struct, frozen=True, gc=False):
     """The event in an envelope, as JSON; and the ID and RFC 3339 time that count if the event has none itself."""
 
     text: bytes
@@ -73,6 +73,12 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
             "schema_registry",
         )
     return _cloudevent(payload, headers) or Opened(payload)
+
+
+def open_cloudevent(value: bytes, headers: Headers) -> Opened | None:
+    """Return what `open_envelope` does if the record is a usual CloudEvent, and None for others. Raises Broken."""
+    payload = unframed(value) or value
+    return _cloudevent(payload, headers) if payload[:1] == b"{" else None
 
 
 # CloudEvents
@@ -118,11 +124,10 @@ def in_headers(headers: Headers) -> bool:
 
 def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
     """Return the event in a CloudEvent; None if the record is none. Raises Broken."""
-    if headers and in_headers(headers):
-        by_name = dict(headers)
-        media = _media_type(by_name.get(_CONTENT_TYPE) or b"")
-        if not media.startswith(_MEDIA):
-            return _opened(_in_binary_mode(by_name), text)
+    by_name = dict(headers)
+    content_type = by_name.get(_CONTENT_TYPE)
+    media = _media_type(content_type) if content_type else ""
+    if media.startswith(_MEDIA):
         if media != f"{_MEDIA}+json":
             remedy = f"Input should be one event as {_MEDIA}+json; publish a record for each event"
             raise broken("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
@@ -131,9 +136,13 @@ def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
             raise broken(
                 "bad_framing", ("value",), "Input should be a JSON object, the envelope of one event", "cloudevents"
             )
+    elif _MARK in by_name:
+        return _opened(_in_binary_mode(by_name), text)
     else:
         envelope = _envelope(text) if b'"specversion"' in text else None
-        if envelope is None or {*map(type, _required(envelope))} != {str}:
+        if envelope is None:
+            return None
+        if not type(envelope.specversion) is type(envelope.id) is type(envelope.source) is type(envelope.type) is str:
             return None
     return _opened(envelope)
 
@@ -148,7 +157,8 @@ def _envelope(text: bytes) -> _Envelope | None:
 
 
 def _data(envelope: _Envelope) -> bytes:
-    data, encoded = bytes(envelope.data), envelope.data_base64
+    data = bytes(envelope.data)
+    encoded = envelope.data_base64
     if (data in (b"", b"null")) == (encoded is None):
         raise broken(
             "bad_framing", ("data",), "Input should have the event as data, or else as data_base64", "cloudevents"
@@ -189,8 +199,7 @@ def _broken_attribute(envelope: _Envelope) -> Broken:
 def _in_binary_mode(headers: Mapping[str, bytes | None]) -> _Envelope:
     """Return the attributes in headers; one that is not UTF-8 is empty."""
     attributes: list[Any] = []
-    for name in _HEADERS:
-        value = headers.get(name)
+    for value in map(headers.get, _HEADERS):
         try:
             attributes.append(None if value is None else value.decode())
         except UnicodeDecodeError:

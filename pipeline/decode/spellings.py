@@ -153,7 +153,7 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[by
 
     for number, name in enumerate(sorted(spelling.loose.difference(reader.fields))):
         fields[name] = StructField(f"other_{number}", Any, _ABSENT)
-        steps.append((f"other_{number}", partial(_ignored, kind, name)))
+        steps.append((f"other_{number}", _ignoring(kind, name)))
 
     decode = msgspec.json.Decoder(define_struct(fields)).decode
     if foreign := resembled(kind, fields.keys()):
@@ -197,9 +197,24 @@ def _metric(name: str, value: Json, odd: list[OddField]) -> float:
     return nan if number is None else number
 
 
-def _ignored(kind: Kind, name: str, value: Json, odd: list[OddField]) -> None:
-    if value is not _ABSENT and read_other(kind, name, value, odd) is not None:
-        raise ValueError("a metric that the reader has not learned")
+def _ignoring(kind: Kind, name: str) -> FieldReader:
+    """Return the step for a field that is no part of the event. It often has the same text as in the event before."""
+    last_text: str | None = None
+    last_odd: list[OddField] = []
+
+    def ignore(value: Json, odd: list[OddField]) -> None:
+        nonlocal last_text, last_odd
+        if value is _ABSENT:
+            return
+        if last_text is None or value != last_text:
+            found: list[OddField] = []
+            if read_other(kind, name, value, found) is not None:
+                raise ValueError("a metric that the reader has not learned")
+            last_text = value if isinstance(value, str) else None
+            last_odd = found
+        odd += last_odd
+
+    return ignore
 
 
 def _without_other_kinds(decode: Callable[[bytes], Struct], metrics: Iterable[str], text: bytes) -> Struct:
