@@ -27,7 +27,14 @@ from contracts.flags import ContractBook
 from contracts.records import Headers, Record, unframed
 from contracts.times import EARLIEST, LATEST, UNSET, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
-from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_cloudevent, open_envelope
+from pipeline.decode.envelopes import (
+    SPEC_VERSION,
+    Opened,
+    in_headers,
+    open_binary_batch,
+    open_cloudevent,
+    open_envelope,
+)
 from pipeline.decode.event_batch import EventRows, NameCombinations, checksums_of, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import Insights
@@ -109,7 +116,13 @@ class Decoder:
         if isinstance(values, pa.ChunkedArray):
             raise MemoryError("more than 2 GiB of values in one call; decode fewer records at a time")  # noqa: TRY004
         checksums = checksums_of(texts)
-        structs, refused, odd = self._read(kind, records, self._events_in(texts, values, headers), now_us)
+        envelopes = open_binary_batch(headers)
+        plain = self._events_in(texts, values, () if envelopes else headers)
+        structs, refused, odd = self._read(kind, records, plain, now_us)
+        for row, envelope in enumerate(envelopes or ()):
+            if row not in refused:
+                _filled(structs[row], envelope)
+
         record_times, event_times, wrong = self._times(records, headers, structs, now_us)
         names = self._names[kind]
         combinations = names.numbers(structs)

@@ -18,7 +18,8 @@ from base64 import b64decode
 from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from operator import attrgetter
+from itertools import repeat
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 import msgspec
@@ -90,7 +91,8 @@ _MARK: Final = "ce_specversion"
 _CONTENT_TYPE: Final = "content-type"
 _MEDIA: Final = "application/cloudevents"
 _ATTRIBUTES: Final = (SPEC_VERSION, "id", "source", "type")
-_HEADERS: Final = tuple(f"ce_{name}" for name in (*_ATTRIBUTES, "time"))
+_TIME: Final = "ce_time"
+_HEADERS: Final = (*(f"ce_{name}" for name in _ATTRIBUTES), _TIME)
 _required: Final = attrgetter(*_ATTRIBUTES)
 _LONGEST_ID: Final = 256  # characters of an event ID
 
@@ -120,6 +122,29 @@ def in_headers(headers: Headers) -> bool:
         if name == _CONTENT_TYPE:
             content_type = value
     return content_type is not None and _media_type(content_type).startswith(_MEDIA)
+
+
+def open_binary_batch(headers: Sequence[Headers]) -> list[Opened] | None:
+    """Return the IDs and times, without texts, of CloudEvents in binary mode that all have the same header names.
+
+    That takes a third of the time of opening each. Returns None for any other records, or if one is broken.
+    """
+    if not any(name == _MARK for name, _ in headers[0]):
+        return None
+    try:
+        by_name: dict[str, Sequence[Any]] = {}
+        for of_each_record in zip(*headers, strict=True):
+            [name] = set(map(itemgetter(0), of_each_record))
+            by_name[name] = list(map(itemgetter(1), of_each_record))
+
+        versions, numbers, sources, types = (list(map(bytes.decode, by_name[name])) for name in _HEADERS[:-1])
+        times = list(map(bytes.decode, by_name[_TIME])) if _TIME in by_name else repeat(None)
+        is_structured = any(_media_type(each).startswith(_MEDIA) for each in set(by_name.get(_CONTENT_TYPE, ())))
+    except (AttributeError, KeyError, TypeError, ValueError):  # a header is absent, null or not UTF-8
+        return None
+    if is_structured or set(versions) != {"1.0"} or not all(map(all, (numbers, sources, types))):
+        return None
+    return list(map(Opened, repeat(b""), map(_event_id, sources, numbers), times))
 
 
 def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
@@ -172,19 +197,18 @@ def _data(envelope: _Envelope) -> bytes:
 
 
 def _opened(envelope: _Envelope, text: bytes | None = None) -> Opened:
-    """Return the event of an envelope, which is `text` in binary mode. Raises Broken.
-
-    Source and ID together identify an event; long ones are replaced by their SHA-256.
-    """
+    """Return the event of an envelope, which is `text` in binary mode. Raises Broken."""
     source, number, time = envelope.source, envelope.id, envelope.time
     is_complete = type(source) is type(number) is type(envelope.type) is str and source and number and envelope.type
     if not is_complete or envelope.specversion != "1.0" or not (time is None or type(time) is str):
         raise _broken_attribute(envelope)
+    return Opened(_data(envelope) if text is None else text, _event_id(source, number), time)
 
+
+def _event_id(source: str, number: str) -> str:
+    """Return source and ID, which together identify an event; long ones are replaced by their SHA-256."""
     event_id = _WRITE((source, number)).decode()
-    if len(event_id) > _LONGEST_ID:
-        event_id = f"sha256:{hashlib.sha256(event_id.encode()).hexdigest()}"
-    return Opened(_data(envelope) if text is None else text, event_id, time)
+    return event_id if len(event_id) <= _LONGEST_ID else f"sha256:{hashlib.sha256(event_id.encode()).hexdigest()}"
 
 
 def _broken_attribute(envelope: _Envelope) -> Broken:

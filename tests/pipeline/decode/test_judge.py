@@ -216,6 +216,36 @@ def test_a_record_has_the_same_verdict_in_a_batch_as_alone(drawn: tuple[Kind, li
         assert rows(decoded) == {offset: row for each in alone for offset, row in rows(each).items()}
 
 
+_IN_HEADERS: Final = {
+    "ce_specversion": [b"1.0", b"0.3"],
+    "ce_id": [b"1", b'"quoted"', b"x" * 300, b""],
+    "ce_source": [b"/chat", "/ü".encode(), b"\xff"],
+    "ce_type": [b"answer", None],
+    "ce_time": [b"2026-06-07T10:15:30Z", b"today", b"", None],
+    "content-type": [b"application/json", b"application/cloudevents+json", None],
+}
+"""Values of headers; the first is the usual one."""
+
+
+@given(st.data())
+def test_cloudevents_with_the_same_header_names_have_the_verdicts_of_the_model(data: st.DataObject) -> None:
+    absent = data.draw(st.sampled_from(["", "", "ce_time", "ce_id", "content-type"]))
+    batch = []
+    for offset in range(data.draw(st.integers(1, 4))):
+        headers = {name: values[0] for name, values in _IN_HEADERS.items()}
+        if odd := data.draw(st.none() | st.sampled_from([*_IN_HEADERS])):
+            headers[odd] = data.draw(st.sampled_from(_IN_HEADERS[odd]))
+        headers.pop(absent, None)
+        value = data.draw(st.just(value_of("outcome", timestamp=...)) | records("outcome").map(lambda each: each.value))
+        batch.append(a_record(value, offset, headers=[*headers.items()]))
+
+    decoded = EXPERIENCED.decode("outcome", "outcome", batch, NOON)
+    verdicts = [JUDGE.judge("outcome", record, NOON) for record in batch]
+    assert list(decoded.refused) == [verdict for verdict in verdicts if isinstance(verdict, Refusal)]
+    one_by_one = EXPERIENCED.decode("outcome", "outcome", [*batch, a_record(b"{", len(batch))], NOON)
+    assert rows(decoded) == rows(one_by_one)
+
+
 def test_a_served_value_stands_for_its_variation() -> None:
     """Flag SDKs return the value, so services publish `true` for a variation that the flag file calls `on`."""
     flag = "flag: {key: f, type: boolean, variations: {'on': true, 'off': false}}"
