@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import duckdb
+import pyarrow.compute as pc
 import pytest
 
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
@@ -18,6 +19,8 @@ from sinks.committing.manifest import FileRef
 from sinks.formats.tables import TABLES, stage_table
 from sinks.maintenance.rewriting import after_removal
 from sinks.query.flag_views import view_name
+from sinks.query.open_events import OpenSegments
+from sinks.query.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from sinks.views import connect, reading
 from tests.sinks.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
@@ -555,6 +558,13 @@ def test_each_segment_is_read_with_its_own_dictionaries(lake: _Lake) -> None:
     rows = [events({"variation": name, "offset": number}) for number, name in enumerate(names)]
     lake.commit(segments=tuple(segment_of(lake.storage, own, stamp(seq)) for seq, own in enumerate(rows, 1)))
     assert lake.ask('SELECT variation FROM open_events ORDER BY "offset"') == [(name,) for name in names]
+
+
+def test_segments_apply_a_filter_on_a_column_that_is_not_selected(lake: _Lake) -> None:
+    lake.commit(segments=(segment_of(lake.storage, events(opened(5), opened(6)), stamp()),))
+    segments = OpenSegments(lake.storage, take_snapshot(lake.storage))
+    rows = segments.scanner(columns=["partition"], filter=pc.field("offset") == 6).to_reader().read_all()
+    assert rows.to_pylist() == [{"partition": 3}]
 
 
 def test_a_changed_segment_is_damage(lake: _Lake) -> None:
