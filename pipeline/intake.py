@@ -107,12 +107,16 @@ class Intake:
 
     def _end(self) -> None:
         """Note the end of the input. A quiet partition is then as complete as the one with the newest event."""
-        partitions, mono = self.partitions.owned.values(), self.clock.mono()
+        partitions = self.partitions.owned.values()
+        mono = self.clock.mono()
         for owned in partitions:
             owned.partition.end(self._ends(owned), mono)
-        if watermarks := [time for owned in partitions if (time := owned.partition.advance(mono)) is not None]:
+
+        watermarks = (owned.partition.advance(mono) for owned in partitions)
+        latest = max((time for time in watermarks if time is not None), default=None)
+        if latest is not None:
             for owned in partitions:
-                owned.partition.catch_up(max(watermarks))
+                owned.partition.catch_up(latest)
 
     def _unread(self, progress: Callable[[int, int], None]) -> int:
         done = total = 0

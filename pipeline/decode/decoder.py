@@ -227,7 +227,7 @@ class Decoder:
         value = record.value
         if value is None or len(value) > self._judge.max_value_bytes:
             return None
-        if (insight := self._insights[kind].read(value)) is not None and not in_headers(record.headers):
+        if not in_headers(record.headers) and (insight := self._insights[kind].read(value)) is not None:
             return insight
 
         envelope = open_envelope(kind, value, record.headers, self.book)
