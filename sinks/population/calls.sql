@@ -16,10 +16,13 @@ WITH exposures AS (
     SELECT
         unit_id, variation, event_time, copy, partition, attributes, segments, model_route, prompt_version,
         retrieval_profile, fallback_used, failed, cancelled,
-        len(segments) > 0 AND (
-            list_has_any(segments, {{ contract.exclusions | texts }})
-            OR NOT list_has_all(segments, {{ [contract.eligible_segment] | select | texts }})
-        ) OR list_contains({{ other_units | texts }}, assignment_unit) AS is_excluded
+        CASE
+            WHEN list_contains({{ other_units | texts }}, assignment_unit) THEN true
+            WHEN len(segments) > 0 THEN
+                list_has_any(segments, {{ contract.exclusions | texts }})
+                OR NOT list_has_all(segments, {{ [contract.eligible_segment] | select | texts }})
+            ELSE false
+        END AS is_excluded
     FROM source.records
     WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure' AND dated_at >= {{ since }}
         AND assignment_unit IS NOT NULL {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}
@@ -75,7 +78,7 @@ SELECT
     fallback_used IS TRUE AS fell_back,
     failed IS TRUE AS failed,
     cancelled IS TRUE AS cancelled,
-    has_drifted AND (fallback_used OR failed OR cancelled) IS NOT TRUE AS has_drifted,
+    if(fallback_used OR failed OR cancelled, false, has_drifted) AS has_drifted,
     CASE WHEN failed OR cancelled THEN tried ELSE answered END & if(fallback_used, after_fallback, -1) AS routes,
     partition,
     {{ codes.bits_of_names("segments", query.segments) }} AS segment_bits

@@ -1,7 +1,8 @@
 {% from "query/metrics.sql" import in_window %}
 -- A row is an entry: a unit at its first call in one or more scopes, with what happened in its metric windows.
 -- `calls` (calls.sql) and `readings` (readings.sql) have all events of some units, each event once. Times are in µs.
-WITH online_calls AS NOT MATERIALIZED (
+-- `call` numbers the calls, and an entry has the number of its first one.
+WITH online_calls AS (
     -- A row is a call outside an outage. `place` orders the calls: by time, and those of one time by variation.
     SELECT *, time::HUGEINT << 64 | (variation::UBIGINT << 48 | copy >> 16) AS place
     FROM calls
@@ -9,14 +10,15 @@ WITH online_calls AS NOT MATERIALIZED (
 ),
 first_calls AS (
     -- A row is the first call of a unit in a variation and a combination of scopes.
+    SELECT unit, variation, scopes, min(time) AS time, min(place) AS place, arg_min(call, place) AS call
     FROM online_calls
-    SEMI JOIN (SELECT min(place) AS place FROM online_calls GROUP BY unit, variation, scopes) USING (place)
+    GROUP BY ALL
 ),
 pasts AS (
     -- A row is one of these, with the scopes that its unit was in before, and the variations that it has met by the end
     -- of the longest metric window.
     SELECT
-        first_calls.place,
+        first_calls.*,
         bit_or(if(others.place < first_calls.place, others.scopes, 0::UTINYINT)) AS earlier_scopes,
         bit_or(1::BIGINT << others.variation % 63) AS variations_met
     FROM first_calls
@@ -25,19 +27,16 @@ pasts AS (
 ),
 entries AS (
     -- A row is a call that is its unit's first in any scope.
-    SELECT
-        hash(place) AS entry, unit, time AS entered_at, variation, scopes & ~earlier_scopes AS scopes, variations_met,
-        COLUMNS('^(partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id)$')
-    FROM first_calls
-    JOIN pasts USING (place)
-    WHERE first_calls.scopes & ~earlier_scopes > 0
+    SELECT call AS entry, unit, time AS entered_at, variation, scopes & ~earlier_scopes AS scopes, variations_met
+    FROM pasts
+    WHERE pasts.scopes & ~earlier_scopes > 0
 ),
 paired_calls AS (
-    -- A row is a call within the longest metric window of an entry.
-    SELECT online_calls.*, entry, online_calls.variation <> entries.variation AS has_crossed, time - entered_at AS age
-    FROM online_calls
+    -- A row is a call outside an outage, within the longest metric window of an entry.
+    SELECT calls.*, entry, calls.variation <> entries.variation AS has_crossed, time - entered_at AS age
+    FROM calls
     JOIN entries USING (unit)
-    WHERE age >= 0 AND age < {{ windows | max }}
+    WHERE NOT is_offline AND age >= 0 AND age < {{ windows | max }}
 ),
 histories AS (
     -- A row is an entry, with what became of these calls.
@@ -97,7 +96,7 @@ measurements AS (
     GROUP BY entry
 )
 SELECT
-    * EXCLUDE (entry, variations_met)
+    * EXCLUDE (variations_met)
     REPLACE (answered IS TRUE AS answered, variation_mismatch IS TRUE AS variation_mismatch)
     {% if query.unit %}
     , (SELECT count(DISTINCT assigned_id) FROM online_calls WHERE online_calls.unit = entries.unit) AS members

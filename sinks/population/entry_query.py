@@ -1,12 +1,11 @@
 """Runs the query of entries: reads calls and readings from the lake once, and reduces them slice by slice."""
 
+import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import product
-from tempfile import SpooledTemporaryFile
-from typing import IO, Final
+from typing import Final
 
 import duckdb
 import pyarrow as pa
@@ -15,9 +14,10 @@ from contracts.flags import Metric, unit_kind
 from sinks.population.history import History
 from sinks.population.routes import reported_routes
 from sinks.population.single_calls import interchangeable_versions
-from sinks.population.slices import CALLS_PER_SLICE, Slices, without_copies
+from sinks.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
 from sinks.population.traffic import Span
 from sinks.query.metrics import Column, EventName, Source, sources_of
+from sinks.query.repeated import Prepared, repeat
 from sinks.query.templates import render
 
 Progress = Callable[[str, float | None], None]
@@ -25,9 +25,10 @@ Progress = Callable[[str, float | None], None]
 
 _SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
 
-_THREADS: Final = 2  # slices at a time
+_AT_ENTRY: Final = re.compile(r"partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id")
+"""The columns that an entry takes from its first call."""
+
 _BATCH: Final = 250_000  # rows
-_IN_MEMORY: Final = 16 * 2**20  # bytes of slices; more go to a temporary file
 
 
 def no_progress(step: str, share: float | None) -> None:
@@ -88,14 +89,12 @@ class EntryReader:
         routes = reported_routes(history.contract, self.query.variations, history.traffic)
         self.connection.register("reported_routes", routes)
         with (
-            SpooledTemporaryFile(_IN_MEMORY) as call_file,
-            SpooledTemporaryFile(_IN_MEMORY) as reading_file,
-            ThreadPoolExecutor(_THREADS) as pool,
+            sliced(self._read_events("calls.sql", "Reading exposures"), self._slice_count) as calls,
+            sliced(self._read_events("readings.sql", "Reading outcomes"), self._slice_count) as readings,
         ):
-            calls = self._read_slices("calls.sql", call_file, "Reading exposures")
-            readings = self._read_slices("readings.sql", reading_file, "Reading outcomes")
-            reduce = partial(self._reduce, self._render("entries.sql"), calls, readings)
-            for number, entries in enumerate(pool.map(reduce, range(self._slice_count)), 1):
+            reduce = partial(self._reduce, calls, readings)
+            reduced = repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count)
+            for number, entries in enumerate(reduced, 1):
                 self.progress("Measuring units", number / self._slice_count)
                 yield entries
 
@@ -109,23 +108,29 @@ class EntryReader:
             self.progress("Reading facts", min(rows / self._cached_count, 1))
             yield pa.Table.from_batches([batch.select(schema.names).cast(schema)])
 
-    def _reduce(self, query: str, calls: Slices, readings: Slices, number: int) -> pa.Table:
+    def _reduce(self, all_calls: Slices, all_readings: Slices, query: Prepared, number: int) -> pa.Table:
         window = max(self._windows)
-        with self.connection.cursor() as cursor:
-            cursor.register("calls", without_copies(calls.read(number), ["time", "variation"], window))
-            cursor.register("readings", without_copies(readings.read(number), ["arrival", "checksum"], window))
-            return cursor.sql(query).to_arrow_table()
+        calls = without_copies(all_calls(number), ["time", "variation"], window)
+        readings = without_copies(all_readings(number), ["arrival", "checksum"], window)
+        entries = query.run({"calls": calls.append_column("call", pa.arange(0, len(calls))), "readings": readings})
 
-    def _read_slices(self, template: str, file: IO[bytes], step: str) -> Slices:
+        # To carry these columns through the query would take a tenth more time.
+        for name in filter(_AT_ENTRY.fullmatch, calls.column_names):
+            entries = entries.append_column(name, calls[name].take(entries["entry"]))
+        return entries.drop_columns("entry")
+
+    def _read_events(self, template: str, step: str) -> pa.RecordBatchReader:
         self.progress(step, 0)
         batches = self.connection.sql(self._render(template)).to_arrow_reader(_BATCH)
-        slices = Slices(file, self._slice_count, batches.schema)
-        rows = 0
-        for batch in batches:
-            slices.add(batch)
-            rows += len(batch)
-            self.progress(step, min(rows / max(self._call_count, 1), 1))  # about one outcome per call
-        return slices
+
+        def with_progress() -> Iterator[pa.RecordBatch]:
+            rows = 0
+            for batch in batches:
+                yield batch
+                rows += len(batch)
+                self.progress(step, min(rows / max(self._call_count, 1), 1))  # about one outcome per call
+
+        return pa.RecordBatchReader.from_batches(batches.schema, with_progress())
 
     @cached_property
     def _cached_count(self) -> int:

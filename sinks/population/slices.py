@@ -3,48 +3,49 @@
 Units are independent, so each slice is reduced on its own. Small slices also stay in the processor's cache.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from itertools import pairwise
-from threading import Lock
-from typing import IO, Final
+from mmap import ACCESS_READ, mmap
+from tempfile import TemporaryFile
+from typing import Final
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from sinks.formats.arrays import is_shared
+from sinks.formats.arrays import Integers
 
 CALLS_PER_SLICE: Final = 200_000
 """Larger slices leave the processor's cache. With smaller ones, planning the query takes over a tenth of the time."""
 
+Slices = Callable[[int], pa.Table]
+"""Returns the rows of a slice, given its number. Threads may call it at the same time."""
 
-class Slices:
-    """Rows with the columns `unit` and `copy`, both hashes, and `time`; kept in a scratch file."""
 
-    def __init__(self, file: IO[bytes], count: int, schema: pa.Schema) -> None:
-        self._file = file
-        self._lock = Lock()
-        self._schema = schema
-        self._pieces: list[list[tuple[int, int]]] = [[] for _ in range(count)]  # offset and size, by slice
+@contextmanager
+def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
+    """Divide rows by their column `unit`, which is a hash. Several slices are kept in a scratch file."""
+    if count == 1:
+        only_slice = rows.read_all()
+        yield lambda _: only_slice
+        return
 
-    def add(self, batch: pa.RecordBatch) -> None:
-        count = len(self._pieces)
-        numbers = (batch["unit"].to_numpy() % np.uint64(count)).astype(np.uint16)
-        by_slice = batch.take(np.argsort(numbers, kind="stable"))
-        limits = np.append(0, np.cumsum(np.bincount(numbers, minlength=count))).tolist()
-        for pieces, (start, end) in zip(self._pieces, pairwise(limits), strict=True):
-            piece = by_slice[start:end].serialize()
-            pieces.append((self._file.tell(), piece.size))
-            self._file.write(piece)
+    with TemporaryFile() as scratch:
 
-    def read(self, number: int) -> pa.Table:
-        """Return the rows of a slice, once all rows are added. Threads may call it at the same time."""
-        with self._lock:
-            pieces = [self._read(offset, size) for offset, size in self._pieces[number]]
-        return pa.Table.from_batches(pieces, self._schema).combine_chunks()
+        def read(number: int) -> pa.Table:
+            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # for as long as the rows are used
+            pieces = pa.ipc.open_file(pa.py_buffer(mapped))
+            own = range(number, pieces.num_record_batches, count)
+            return pa.Table.from_batches(map(pieces.get_batch, own), rows.schema)
 
-    def _read(self, offset: int, size: int) -> pa.RecordBatch:
-        self._file.seek(offset)
-        return pa.ipc.read_record_batch(pa.py_buffer(self._file.read(size)), self._schema)
+        with pa.ipc.new_file(scratch, rows.schema) as file:
+            for batch in rows:
+                for piece in _divide(batch, count):
+                    file.write_batch(piece)
+        scratch.flush()
+        yield read
 
 
 def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
@@ -53,17 +54,31 @@ def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Tabl
     A row that is `within` µs or more apart from the one before is another event, as it is for the join.
     """
     copies = rows["copy"].to_numpy()
-    ordered = np.sort(copies)
-    repeated = ordered[is_shared(ordered)]
-    if not len(repeated):
+    suspects = _find_suspects(copies)
+    keys = [rows[name].take(suspects).to_numpy() for name in order] if len(suspects) else []
+    suspects = suspects[np.lexsort([*keys[::-1], copies[suspects]])]
+    if not (np.diff(copies[suspects]) == 0).any():
         return rows
-
-    is_suspect = repeated.take(np.searchsorted(repeated, copies), mode="clip") == copies
-    suspects = np.flatnonzero(is_suspect)
-    keys = [rows[name].to_numpy()[suspects] for name in ("copy", *order)]
-    suspects = suspects[np.lexsort(keys[::-1])]
 
     is_copy = (np.diff(copies[suspects]) == 0) & (np.abs(np.diff(rows["time"].to_numpy()[suspects])) < within)
     is_kept = np.ones(len(rows), bool)
     is_kept[suspects[1:][is_copy]] = False
     return rows.filter(pa.array(is_kept))
+
+
+def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
+    """Return a piece for each slice. A unit's rows are close to each other, which makes the joins a fifth faster."""
+    buckets = (batch["unit"].to_numpy() >> 48).astype(np.uint16)
+    order = np.argsort(buckets, kind="stable")
+    ordered = pc.take(batch, order, boundscheck=False)
+    starts = np.searchsorted(buckets, np.arange(count) * 2**16 // count, sorter=order)
+    return [ordered[start:end] for start, end in pairwise([*starts, len(batch)])]
+
+
+def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
+    """Return the rows whose hash may be another row's too. This takes a third of the time of sorting."""
+    suspects = np.arange(len(hashes))
+    for shift in (0, 20, 40):
+        slots = (hashes[suspects] >> shift).astype(np.intp) & (1 << (2 * len(suspects)).bit_length()) - 1
+        suspects = suspects[np.bincount(slots)[slots] > 1]
+    return suspects

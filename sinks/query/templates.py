@@ -13,6 +13,7 @@ _ENVIRONMENT: Final = Environment(
     loader=FileSystemLoader(Path(__file__).parents[1]),
     autoescape=False,  # noqa: S701 - SQL; templates escape users' text with `literal` and `quoted`
     auto_reload=False,
+    optimized=False,  # a template is rendered once or twice, and optimising it takes longer
     undefined=StrictUndefined,
     trim_blocks=True,
     lstrip_blocks=True,
