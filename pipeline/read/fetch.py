@@ -4,9 +4,9 @@ aiokafka's consumer returns batches as the brokers store them, still compressed.
 decodes the records, in the same thread, while they are in the processor's cache. That takes an eighth less time than a
 consumer that unpacks. aiokafka would also make an object of each record (1 µs), and check its offset (0.3 µs).
 
-A batch of 15 KB can hold gigabytes once it is decompressed, so batches are decompressed as streams. aiokafka's parser,
-which is written in C, reads usual batches. Those that it refuses, or that would take too much memory, are read field by
-field.
+A batch of 15 KB can hold gigabytes once it is decompressed, so batches are decompressed into a buffer of fixed size.
+aiokafka's parser, which is written in C, reads usual batches. Those that it refuses, or that do not fit, are read from
+a stream, field by field.
 
 This module uses private members of `aiokafka.consumer.fetcher`, and tests/pipeline/read/test_fetch.py fails when an
 upgrade moves one:
@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 import aiokafka.consumer.fetcher
+import cramjam
 import pyarrow as pa
 from aiokafka.codec import snappy_decode
 from aiokafka.errors import CorruptRecordException
@@ -50,6 +51,7 @@ _FORMAT: Final = 2
 _CODEC: Final = 0x07  # mask in the attributes
 _SNAPPY: Final = 2
 _STREAMS: Final = {1: "gzip", 3: "lz4", 4: "zstd"}  # as pyarrow names them
+_INTO: Final = {1: cramjam.gzip.decompress_into, 3: cramjam.lz4.decompress_into, 4: cramjam.zstd.decompress_into}
 _HEADER_BYTES: Final = 100  # a header takes this much as an object, plus its text
 _PIECE: Final = 2**20
 
@@ -115,9 +117,10 @@ class Fetch:
         yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end, size=size)
 
     def _runs(self) -> Iterator[Run]:
+        scratch = _new_scratch()
         for batch in self.batches:
             try:
-                for records, size in unpack(batch):
+                for records, size in unpack(batch, scratch):
                     is_whole = not records or records[0].offset >= self.start
                     yield records if is_whole else [each for each in records if each.offset >= self.start], size
             except Exception as fault:
@@ -128,35 +131,49 @@ class Fetch:
                 ) from fault
 
 
-def unpack(batch: memoryview) -> Iterator[Run]:
-    """Yield the records of a batch, at most `MOST_BYTES` at a time.
+def unpack(batch: memoryview, scratch: memoryview | None = None) -> Iterator[Run]:
+    """Yield the records of a batch, at most `MOST_BYTES` at a time. Successive batches may share a scratch buffer.
 
     Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `LONGEST_VALUE` becomes a
     `CutValue`. Raises an exception of any type if the batch is damaged.
     """
     if batch[_MAGIC] != _FORMAT:
         raise ValueError(f"message format {batch[_MAGIC]} is older than Kafka 0.11")
-    run = _at_once(batch)
+    run = _at_once(batch, scratch or _new_scratch())
     if run is not None:
         yield run
     else:
         yield from _one_by_one(batch)
 
 
-def _at_once(batch: memoryview) -> Run | None:
+def _new_scratch() -> memoryview:
+    """Return a buffer for a batch. Only the part that is used takes memory."""
+    return memoryview(pa.allocate_buffer(_RECORDS + MOST_BYTES + 1)).cast("B")
+
+
+def _at_once(batch: memoryview, scratch: memoryview) -> Run | None:
     """Return all records, or None if that takes too much memory or aiokafka refuses one."""
-    records = _stream(batch).read_buffer(MOST_BYTES + 1)
-    if len(records) > MOST_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MOST_RECORDS:
-        return None
-    data: memoryview | bytes = batch
-    if batch[_ATTRIBUTES] & _CODEC:
-        header = bytearray(batch[:_RECORDS])
-        header[_ATTRIBUTES] &= ~_CODEC
-        data = b"".join((header, records))
     try:
-        return list(DefaultRecordBatch(data)), len(records)
-    except (CorruptRecordException, UnicodeDecodeError):  # such as a header whose name is not UTF-8
-        return None
+        whole = _uncompressed(batch, scratch)
+        size = len(whole) - _RECORDS
+        if size > MOST_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MOST_RECORDS:
+            return None
+        return list(DefaultRecordBatch(whole)), size
+    except (cramjam.DecompressionError, CorruptRecordException, UnicodeDecodeError):
+        return None  # such as a batch that does not fit, or a header whose name is not UTF-8
+
+
+def _uncompressed(batch: memoryview, scratch: memoryview) -> memoryview:
+    """Return the batch as it would be without compression. Live batches have a few records, so fixed costs matter."""
+    codec = batch[_ATTRIBUTES] & _CODEC
+    if codec == 0:
+        return batch
+
+    records = scratch[_RECORDS:]
+    size = _INTO[codec](batch[_RECORDS:], records) if codec in _INTO else _stream(batch).readinto(records)
+    scratch[:_RECORDS] = batch[:_RECORDS]
+    scratch[_ATTRIBUTES] &= ~_CODEC
+    return scratch[: _RECORDS + size]
 
 
 def _stream(batch: memoryview) -> pa.NativeFile:
