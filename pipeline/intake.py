@@ -5,6 +5,7 @@ For `--stop-at-end` it also knows the end of the input: the end offsets found at
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -26,7 +27,7 @@ class Intake:
     partitions: OwnedPartitions
     limits: BufferLimits
     cpu_lock: asyncio.Lock
-    """Held while records are decoded; see `pipeline.worker`."""
+    """Held while a backlog is decoded; see `pipeline.worker`. Live records may be urgent, so they never wait."""
     metrics: Metrics
     clock: Clock
     read_at: int = 0
@@ -46,9 +47,10 @@ class Intake:
         partition, known = owned.partition, owned.fetches[topic]
         if known.first_end is None:
             known.first_end = fetch.end
+        is_behind = fetch.next_offset < fetch.end
         for part in fetch.parts():
             await self._wait_for_memory()
-            async with self.cpu_lock:
+            async with self.cpu_lock if is_behind else nullcontext():
                 if self.stopped or self.partitions.owned.get(number) is not owned:
                     return
                 self.read_at = known.fetched_at = self.clock.mono()

@@ -54,8 +54,8 @@ class PartitionOptions:
     """µs."""
     idle_timeout: int
     """µs."""
-    is_urgent: Callable[[pa.RecordBatch], bool] = lambda _: False
-    """Returns whether guardrail events are too urgent to wait for the next checkpoint."""
+    on_guardrails: Callable[[pa.RecordBatch, int], bool] = lambda _events, _partition: False
+    """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
     decode_bytes: int = 0
     """How many bytes of a topic's records are enough to decode them."""
 
@@ -223,7 +223,7 @@ class Partition:
         self._buffer(topic, events, self.unsaved.events)
         self._buffer(topic, unit_events, self.unsaved.unit_events)
         if kind == "guardrail" and events.num_rows:
-            self.unsaved.is_urgent |= self._options.is_urgent(events)
+            self.unsaved.is_urgent |= self._options.on_guardrails(events, self.number)
 
     def _buffer(self, topic: str, events: pa.RecordBatch, buffer: list[pa.RecordBatch]) -> None:
         if not events.num_rows:

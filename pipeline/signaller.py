@@ -113,6 +113,7 @@ class Signaller:
         """Whether there are rules to judge, or signals that may have ended."""
         self._reported: dict[Scope, int] = {}
         """When a severe issue was last reported, in µs."""
+        self._noticed = deque[Signal]()  # severe issues, not raised yet
         self._raised = deque[Signal]()  # and not sent yet
         self._unsent: dict[tuple[str, int | None], Signal] = {}
         """Signals that were not published at the last look. Their workers normally publish them before the next one."""
@@ -133,16 +134,23 @@ class Signaller:
         self._contracts = [contract for contract in book if contract.rollback_rules]
         self._is_needed = True
 
-    def is_urgent(self, events: pa.RecordBatch) -> bool:
-        """Return whether events report a severe issue that may need a signal, so that a checkpoint is due."""
-        return any(map(self._is_unknown, severe_issues(self._contracts, [events], 0)))
+    def notice(self, events: pa.RecordBatch, partition: int) -> bool:
+        """Return whether events report a severe issue that may need a signal; if so, the next publishing raises it.
+
+        The signal does not wait for their checkpoint, which may be behind those of other partitions, or a long close.
+        """
+        issues = [*filter(self._is_unknown, severe_issues(self._contracts, [events], partition))]
+        self._noticed.extend(issues)
+        return bool(issues)
 
     def report(self, events: Iterable[pa.RecordBatch], partition: int) -> None:
         """Raise the severe issues among events that are about to be committed. Raises StorageUnavailable.
 
         If the worker dies before the commit, the next one reads the events again, and finds the signals raised.
         """
-        issues = [*severe_issues(self._contracts, events, partition)]
+        self._raise([*severe_issues(self._contracts, events, partition)])
+
+    def _raise(self, issues: Sequence[Signal]) -> None:
         if any(map(self._is_unknown, issues)):
             self._store.all()  # another worker may have ended the last signal
         self._note(signal for signal in issues if self._store.add(signal))
@@ -156,7 +164,7 @@ class Signaller:
     def start_due(self, *, judges: bool) -> None:
         """Publish and judge what is due, in threads; `judges` is whether this worker judges the rules."""
         mono = self._clock.mono()
-        if self._raised or self._checks_unsent:
+        if self._noticed or self._raised or self._checks_unsent:
             self._publishing.start(partial(self._tried, self._publish), mono)
         if not judges:
             self._judging_since.clear()
@@ -271,6 +279,7 @@ class Signaller:
 
     def _publish(self) -> None:
         """Publish what this worker has raised or ended, and what others have left unpublished since the last look."""
+        self._raise([self._noticed.popleft() for _ in range(len(self._noticed))])  # or else their checkpoint does
         signals = [self._raised.popleft() for _ in range(len(self._raised))]
         ended = {signal.id for signal in signals if signal.ended is not None}
         if self._checks_unsent or ended:

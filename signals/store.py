@@ -96,13 +96,14 @@ class SignalStore:
 
     def add(self, signal: Signal) -> bool:
         """Raise a signal, durably; return whether this call did. One whose harm has a signal is not raised again."""
-        while not self._covers(signal):
-            name = self._next_name(signal.scope)
+        while True:
+            name = self._next_name(signal.scope)  # first, so that a thread that is faster from here on takes this name
+            if self._covers(signal):
+                return False
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
                 return True
             self._read([name + _SUFFIX])  # of a worker that was faster
-        return False
 
     def end(self, signal: Signal) -> bool:
         """Record that a signal has ended, durably; return whether this call did, and the lake has the signal."""

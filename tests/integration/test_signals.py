@@ -6,12 +6,13 @@ from collections.abc import Callable
 
 from contracts.flags import ContractBook
 from pipeline.clock import Clock
+from pipeline.decode.decoder import Decoder
 from pipeline.signaller import Signaller
 from signals.store import SignalStore
 from sinks.storage import open_storage
 from tests.integration.deployment import Deployment, exposure, guardrail
 from tests.memory_storage import MemoryStorage
-from tests.pipeline.lab import FLAG, contract
+from tests.pipeline.lab import FLAG, arrived, contract
 from tests.signals.test_signal import SIGNAL
 
 RULES = "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
@@ -26,6 +27,26 @@ def test_a_severe_issue_is_published_at_once(embedded: str, deploy: Callable[...
     [signal] = deployment.signals()
     assert (signal.flag_key, signal.rule, signal.variation) == ("route", "toxic", "control")
     assert SignalStore(open_storage(deployment.settings.lake)).all() == [signal]
+
+
+def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy: Callable[..., Deployment]) -> None:
+    """The checkpoint may wait for a long close. It finds the signal raised."""
+    deployment = deploy(embedded, flag=FLAG + RULES)
+    book = ContractBook([contract(FLAG + RULES)])
+    storage = MemoryStorage()
+    signaller = Signaller(deployment.settings, storage, Clock())
+    signaller.use(book)
+    report = arrived(0, guardrail("a", 12.1).value)
+    events = Decoder(book, 2**20, 10**15).decode("guardrail", "guardrails", [report], Clock().now()).events
+
+    assert signaller.notice(events, 3)
+    asyncio.run(signaller.finish(judges=False))
+    [signal] = deployment.signals()
+    assert (signal.rule, signal.evidence.offsets[0].partition) == ("toxic", 3)
+
+    signaller.report([events], 3)
+    asyncio.run(signaller.finish(judges=False))
+    assert deployment.signals() == SignalStore(storage).all() == [signal]
 
 
 def test_a_signal_whose_writer_died_is_published_by_another(embedded: str, deploy: Callable[..., Deployment]) -> None:

@@ -69,6 +69,20 @@ async def test_records_that_wait_are_decoded_between_checkpoints() -> None:
 
 
 @pytest.mark.asyncio
+async def test_only_a_backlog_waits_for_checkpoints() -> None:
+    intake, owned = intake_of(Lab())
+    async with intake.cpu_lock, asyncio.timeout(60):
+        await intake.take("outcomes", 0, fetch("outcomes", outcome("u1", 0), end=1))
+        backlog = fetch("outcomes", outcome("u2", 0), start=1, end=9)
+        waiting = asyncio.ensure_future(intake.take("outcomes", 0, backlog))
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert owned.partition.next_offsets["outcomes"] == 1
+    await waiting
+    assert owned.partition.next_offsets["outcomes"] == 2
+
+
+@pytest.mark.asyncio
 async def test_the_input_ends_behind_all_that_was_there_at_the_start_and_its_copies() -> None:
     intake, _ = intake_of(Lab())
     seen: list[tuple[int, int]] = []

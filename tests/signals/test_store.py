@@ -14,6 +14,21 @@ def test_a_signal_of_several_workers_is_stored_once() -> None:
     assert SignalStore(storage).all() == [SIGNAL]
 
 
+def test_a_signal_of_two_threads_is_stored_once(monkeypatch) -> None:
+    store = SignalStore(MemoryStorage())
+    covers = store._covers  # noqa: SLF001 - the other thread comes between two steps of `add`
+
+    def overtaken(signal):
+        is_covered = covers(signal)
+        monkeypatch.undo()
+        assert store.add(signal)
+        return is_covered
+
+    monkeypatch.setattr(store, "_covers", overtaken)
+    assert not store.add(SIGNAL)
+    assert store.all() == [SIGNAL]
+
+
 def test_new_harm_is_a_new_signal_once_the_last_one_has_ended() -> None:
     storage, later = MemoryStorage(), SIGNAL.model_copy(update={"id": "later", "time": SIGNAL.time + HOUR})
     store, other = SignalStore(storage), SignalStore(storage)
