@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import product
@@ -93,10 +94,10 @@ class EntryReader:
             sliced(self._read_events("readings.sql", "Reading outcomes"), self._slice_count) as readings,
         ):
             reduce = partial(self._reduce, calls, readings)
-            reduced = repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count)
-            for number, entries in enumerate(reduced, 1):
-                self.progress("Measuring units", number / self._slice_count)
-                yield entries
+            with closing(repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count)) as reduced:
+                for number, entries in enumerate(reduced, 1):
+                    self.progress("Measuring units", number / self._slice_count)
+                    yield entries
 
         if self._cached_count:
             yield from self._read_facts(entries.schema)

@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from sinks.formats.arrays import Integers
 
 CALLS_PER_SLICE: Final = 200_000
-"""Larger slices leave the processor's cache. With smaller ones, planning the query takes over a tenth of the time."""
+"""Larger slices leave the processor's cache. Smaller ones save no time."""
 
 Slices = Callable[[int], pa.Table]
 """Returns the rows of a slice, given its number. Threads may call it at the same time."""
@@ -55,12 +55,14 @@ def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Tabl
     """
     copies = rows["copy"].to_numpy()
     suspects = _find_suspects(copies)
-    keys = [rows[name].take(suspects).to_numpy() for name in order] if len(suspects) else []
-    suspects = suspects[np.lexsort([*keys[::-1], copies[suspects]])]
-    if not (np.diff(copies[suspects]) == 0).any():
+    keys = [rows[name].take(suspects).to_numpy() for name in ("copy", *order)]
+    suspects = suspects[np.lexsort(keys[::-1])]
+
+    times = rows["time"].take(suspects).to_numpy()
+    is_copy = (np.diff(copies[suspects]) == 0) & (np.abs(np.diff(times)) < within)
+    if not is_copy.any():
         return rows
 
-    is_copy = (np.diff(copies[suspects]) == 0) & (np.abs(np.diff(rows["time"].to_numpy()[suspects])) < within)
     is_kept = np.ones(len(rows), bool)
     is_kept[suspects[1:][is_copy]] = False
     return rows.filter(pa.array(is_kept))
@@ -78,7 +80,8 @@ def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
 def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
     """Return the rows whose hash may be another row's too. This takes a third of the time of sorting."""
     suspects = np.arange(len(hashes))
-    for shift in (0, 20, 40):
-        slots = (hashes[suspects] >> shift).astype(np.intp) & (1 << (2 * len(suspects)).bit_length()) - 1
+    for shift in (0, 20, 40):  # each round keeps those that share other bits too
+        slot_count = 1 << (2 * len(suspects)).bit_length()
+        slots = (hashes[suspects] >> shift).astype(np.intp) & (slot_count - 1)
         suspects = suspects[np.bincount(slots)[slots] > 1]
     return suspects

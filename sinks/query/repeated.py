@@ -3,7 +3,7 @@
 Each run has one thread, and each thread plans the query once. For 200,000 rows, either saves a seventh of the CPU time.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
@@ -31,17 +31,19 @@ class Prepared:
         self._tables: dict[str, pa.Table] = {}
 
     def run(self, tables: Tables) -> pa.Table:
-        if not self._is_planned:
-            for name, table in tables.items():
-                self._cursor.register(name, Lazy(table.schema, partial(self._batches, name)))
-            self._cursor.execute(f"PREPARE repeated AS {self._query}")
-            self._is_planned = True
-
         self._tables.update(tables)
         try:
+            if not self._is_planned:
+                self._plan()
             return self._cursor.sql("EXECUTE repeated").to_arrow_table()
         finally:
             self._tables.clear()
+
+    def _plan(self) -> None:
+        for name, table in self._tables.items():
+            self._cursor.register(name, Lazy(table.schema, partial(self._batches, name)))
+        self._cursor.execute(f"PREPARE repeated AS {self._query}")
+        self._is_planned = True
 
     def _batches(self, name: str) -> list[pa.RecordBatch]:
         batches: list[pa.RecordBatch] = self._tables[name].to_batches()
@@ -50,7 +52,7 @@ class Prepared:
 
 def repeat(
     connection: duckdb.DuckDBPyConnection, query: str, step: Callable[[Prepared, int], pa.Table], count: int
-) -> Iterator[pa.Table]:
+) -> Generator[pa.Table, None, None]:
     """Yield the result of a step for each number below `count`, in order. The steps run in threads."""
     with _single_threaded(connection) as threads, ExitStack() as cursors:
         prepared_for = cache(lambda _thread: Prepared(cursors.enter_context(connection.cursor()), query))

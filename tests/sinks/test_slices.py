@@ -1,0 +1,64 @@
+"""Slices have whole units and each event once, and one prepared query reads each of them."""
+
+from contextlib import closing
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from sinks.population.slices import sliced, without_copies
+from sinks.query.repeated import repeat
+
+THREADS = "SELECT current_setting('threads')"
+
+
+def events(count, units):
+    rng = np.random.default_rng(count)
+    hashes = np.append(rng.integers(2**64, size=units - 1, dtype=np.uint64), np.uint64(2**64 - 1))
+    return pa.table({"unit": rng.choice(hashes, count), "number": np.arange(count), "text": ["x"] * count})
+
+
+@pytest.mark.parametrize("count", [1, 2, 7, 50])
+@pytest.mark.parametrize(("rows", "units"), [(0, 1), (1, 1), (500, 1), (500, 200)])
+def test_each_row_is_in_one_slice_with_all_of_its_unit(count, rows, units):
+    table = events(rows, units)
+    with sliced(table.to_reader(max_chunksize=64), count) as read:
+        slices = [*map(read, range(count))]
+    assert pa.concat_tables(slices).sort_by("number") == table
+    assert sum(len(own["unit"].unique()) for own in slices) == len(table["unit"].unique())
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, 20_000])
+def test_the_first_of_each_run_of_copies_stays(count):
+    rng = np.random.default_rng(count)
+    copies = rng.choice(rng.integers(2**64, size=count + 1, dtype=np.uint64), count)
+    rows = pa.table({"copy": copies, "time": rng.permutation(count)})
+
+    expected = []
+    last_seen = {}
+    for row in rows.sort_by("time").to_pylist():
+        if row["time"] - last_seen.get(row["copy"], -5_000) >= 5_000:
+            expected.append(row)
+        last_seen[row["copy"]] = row["time"]
+    assert without_copies(rows, ["time"], 5_000).sort_by("time").to_pylist() == expected
+
+
+def test_a_repeated_query_reads_the_rows_of_each_run():
+    def step(query, number):
+        return query.run({"numbers": pa.table({"value": pa.arange(0, number)})})
+
+    with duckdb.connect(config={"threads": 3}) as connection:
+        results = repeat(connection, "SELECT count(*) AS pairs FROM numbers, numbers AS others", step, 20)
+        assert [table["pairs"][0].as_py() for table in results] == [number**2 for number in range(20)]
+        assert connection.sql(THREADS).fetchall() == [(3,)]
+
+
+def test_a_failed_step_leaves_the_database_its_threads():
+    def step(_query, _number):
+        raise OSError("the disk is full")
+
+    with duckdb.connect(config={"threads": 3}) as connection:
+        with pytest.raises(OSError, match="full"), closing(repeat(connection, "SELECT 1", step, 5)) as results:
+            next(results)
+        assert connection.sql(THREADS).fetchall() == [(3,)]
