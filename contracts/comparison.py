@@ -4,19 +4,11 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-import numpy as np
-
 if TYPE_CHECKING:
-    import numpy.typing as npt
-
     from contracts.flags import Contract
-
-    Floats = npt.NDArray[np.float64]
 
 _FEWEST_UNITS: Final = 20
 _FEWEST_VALUES: Final = 100
-_PILOT: Final = 5_000  # values that say roughly where a quantile is
-_SLACK: Final = 0.025  # by which their quantile may be off
 _TUNED_TO: Final = 5_000  # units, where the flag file has no minimumUnits
 
 
@@ -86,53 +78,3 @@ def boundary(count: int, tuned_to: int, alpha: float) -> float:
     rho_squared = (-2 * math.log(alpha) + math.log(-2 * math.log(alpha) + 1)) / tuned_to
     growth = count * rho_squared
     return math.sqrt(2 * (growth + 1) / growth * math.log(math.sqrt(growth + 1) / alpha))
-
-
-def quantile_limits(
-    values: "Floats", weights: "Floats | None", quantile: float, effective_size: float, errors: "Floats"
-) -> "Floats":
-    """Return the confidence limits of a quantile at so many standard errors; at 0, the quantile itself.
-
-    They are order statistics, so they follow a long tail, and a jump between few distinct values such as ratings.
-    """
-    shares = quantile + errors * np.sqrt(quantile * (1 - quantile) / effective_size)
-
-    # The rank of a tail quantile is skewed (Cornish-Fisher); only the side that this widens is corrected.
-    skew = np.maximum(errors**2 - 1, 0) * (1 - 2 * quantile) / 6 / effective_size
-    shares += np.where(skew * errors > 0, skew, 0)
-    return weighted_quantile(values, weights, shares.clip(0, 1))
-
-
-def weighted_quantile(values: "Floats", weights: "Floats | None", quantiles: "Floats") -> "Floats":
-    """Return quantiles of weighted values. With equal or no weights they are interpolated, as by `quantile_cont`."""
-    if weights is not None and weights.min() == weights.max():
-        weights = None
-    near, below = _near(values, weights, quantiles)
-
-    if weights is None:
-        ordered = np.sort(values[near])
-        return np.asarray(np.interp(quantiles * (len(values) - 1) - below, np.arange(len(ordered)), ordered))
-    order = np.argsort(values[near])
-    places = np.searchsorted(below + np.cumsum(weights[near][order]), quantiles * weights.sum() * (1 - 1e-12))
-    return np.asarray(values[near][order[places.clip(max=len(order) - 1)]])
-
-
-def _near(
-    values: "Floats", weights: "Floats | None", quantiles: "Floats"
-) -> "tuple[npt.NDArray[np.intp] | slice, float]":
-    """Return which values must be sorted to find the quantiles, and the weight below these. Saves 80% of the time."""
-
-    def weight_of(is_counted: "npt.NDArray[np.bool_]") -> float:
-        return float(np.count_nonzero(is_counted) if weights is None else np.einsum("i,i", weights, is_counted))
-
-    if len(values) > 10 * _PILOT:
-        pilot = np.random.default_rng(0).integers(len(values), size=_PILOT)  # evenly spaced rows may meet a rhythm
-        limits = np.array([quantiles.min() - _SLACK, quantiles.max() + _SLACK]).clip(0, 1)
-        low, high = weighted_quantile(values[pilot], None if weights is None else weights[pilot], limits)
-        is_below, is_above = values < low, values > high
-
-        total = len(values) if weights is None else weights.sum()
-        below, above = weight_of(is_below), weight_of(is_above)
-        if below / total + _SLACK / 10 < quantiles.min() and quantiles.max() < 1 - above / total - _SLACK / 10:
-            return np.flatnonzero(~(is_below | is_above)), below
-    return slice(None), 0.0

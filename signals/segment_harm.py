@@ -13,7 +13,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.comparison import Arm, boundary, half_width, quantile_limits, tuned_to, units_needed
+from contracts.comparison import Arm, boundary, half_width, tuned_to, units_needed
+from contracts.quantiles import Distribution
 from contracts.durations import DAY, HOUR
 from contracts.figures import amount
 from contracts.flag_files import SegmentRule
@@ -308,8 +309,7 @@ def _quantiles(control: Sightings, treatment: Sightings, looks: Integers, test: 
             continue
         errors = boundary(sum(map(len, samples)), test.tuned_to, test.alpha) * np.array([-1, 0, 1])
         (control_low, one, control_high), (low, other, high) = (
-            quantile_limits(values, np.ones(len(values)), test.metric.quantile or 0, len(values), errors)
-            for values in samples
+            Distribution(values).limits(test.metric.quantile or 0, len(values), errors) for values in samples
         )
         yield _Estimate(
             one, other, math.hypot(control_high - one, other - low), math.hypot(one - control_low, high - other)

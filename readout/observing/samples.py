@@ -9,7 +9,8 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.comparison import Arm, quantile_limits, weighted_quantile
+from contracts.comparison import Arm
+from contracts.quantiles import Distribution
 from readout.observed import Pair, Sample
 from readout.statistics import RUNGS, quantile_reach
 from sinks.formats.arrays import Booleans, Integers
@@ -87,7 +88,7 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
         return replace(sample, arm=_mean(total, size, weights), may_be_negative=may_be_negative)
 
     if values.calls is None:
-        ladder = _ladder(total, weights, quantile, _effective_size(weights))
+        ladder = _ladder(Distribution(total, weights), quantile, _effective_size(weights))
     else:
         ladder = _ladder_of_calls(*_calls_of(values.calls, rows, has_value), weights, quantile)
     arm = _quantile_arm(ladder, weights)
@@ -140,9 +141,9 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
     return Arm(count, *np.nan_to_num([value, squared_error * count]).tolist())
 
 
-def _ladder(values: Floats, weights: Floats | None, quantile: float, effective_size: float) -> list[float]:
+def _ladder(distribution: Distribution, quantile: float, effective_size: float) -> list[float]:
     """Return the order statistics that are the confidence limits of a quantile."""
-    return [*quantile_limits(values, weights, quantile, effective_size, _ERRORS).tolist()]
+    return [*distribution.limits(quantile, effective_size, _ERRORS).tolist()]
 
 
 def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Floats, Integers]:
@@ -157,7 +158,8 @@ def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Flo
 def _ladder_of_calls(values: Floats, size: Integers, weights: Floats, quantile: float) -> list[float]:
     """Return the same over single calls. Those of one unit are alike, so they count as fewer."""
     call_weights = None if weights.min() == weights.max() else np.repeat(weights, size)  # equal in a single period
-    estimate = weighted_quantile(values, call_weights, np.array(quantile))
+    distribution = Distribution(values, call_weights)
+    estimate = distribution.quantiles(np.array(quantile))
 
     calls_below = np.add.reduceat(values <= estimate, np.cumsum(size) - size, dtype=np.int32)
     below = _mean(calls_below.astype(float), size.astype(float), weights)
@@ -165,7 +167,7 @@ def _ladder_of_calls(values: Floats, size: Integers, weights: Floats, quantile: 
     if below and below.variance:
         independent = below.value * (1 - below.value) / (below.variance / below.count)
         effective_size = min(independent, len(values) if call_weights is None else _effective_size(call_weights))
-    return _ladder(values, call_weights, quantile, effective_size)
+    return _ladder(distribution, quantile, effective_size)
 
 
 def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
-from contracts.comparison import weighted_quantile
+from contracts.quantiles import Distribution
 from contracts.flags import Contract, Metric
 from sinks.population.cohort import Cohort, Values
 from sinks.population.history import History
@@ -62,7 +62,7 @@ def _quantile_of_lists(values: list[float | None], weights: list[float], quantil
     if not known:
         return float("nan")
     columns = np.array(known)
-    return float(weighted_quantile(columns[:, 0], columns[:, 1], np.array(quantile)))
+    return float(Distribution(columns[:, 0], columns[:, 1]).quantiles(np.array(quantile)))
 
 
 def _metrics(versions: Sequence[Contract]) -> list[Metric]:

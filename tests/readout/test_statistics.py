@@ -7,7 +7,8 @@ import pyarrow as pa
 import pytest
 
 from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
-from contracts.comparison import Arm, boundary, half_width, quantile_limits, weighted_quantile
+from contracts.comparison import Arm, boundary, half_width
+from contracts.quantiles import Distribution
 from readout.observing.samples import sample_of
 from readout.statistics import Budget, Effect, differ, effect_of, mean_reaches, split_p_value, uneven
 from sinks.population.cohort import Values
@@ -170,7 +171,7 @@ def test_weights_that_are_all_equal_change_nothing() -> None:
     values = np.random.default_rng(1).lognormal(size=500)
     arm = sample_of(values_of(values), np.full(500, 0.3)).arm
     assert (arm.count, arm.value, arm.variance) == pytest.approx((500, values.mean(), values.var(ddof=1)))
-    assert weighted_quantile(values, np.full(500, 0.3), np.array(0.9)) == pytest.approx(np.quantile(values, 0.9))
+    assert Distribution(values, np.full(500, 0.3)).quantiles(np.array(0.9)) == pytest.approx(np.quantile(values, 0.9))
 
 
 @pytest.mark.parametrize("quantiles", [[0, 0.5, 0.95, 1], [0.94, 0.95], [0.5]])
@@ -178,9 +179,21 @@ def test_weights_that_are_all_equal_change_nothing() -> None:
 def test_a_weighted_quantile_equals_numpys(count: int, quantiles: list[float]) -> None:
     values, weights = np.random.default_rng(1).lognormal(size=(2, count))
     quantiles = np.array(quantiles)
-    assert weighted_quantile(values, np.ones(count), quantiles) == pytest.approx(np.quantile(values, quantiles))
+    assert Distribution(values, np.ones(count)).quantiles(quantiles) == pytest.approx(np.quantile(values, quantiles))
     expected = np.quantile(values, quantiles, weights=weights, method="inverted_cdf")
-    assert weighted_quantile(values, weights, quantiles) == pytest.approx(expected)
+    assert Distribution(values, weights).quantiles(quantiles) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("count", [1, 15_000, 15_001, 200_000])
+@pytest.mark.parametrize("decimals", [0, 9])
+def test_a_quantile_does_not_depend_on_those_that_were_asked_for_before(count, decimals):
+    values, weights = np.random.default_rng(1).lognormal(size=(2, count))
+    values = values.round(decimals)
+    plain, weighted = Distribution(values), Distribution(values, weights)
+    for shares in map(np.array, ([0.95], [0.945, 0.955], [0.92, 0.98], [0.001], [0.999, 1], [0.5], [0, 1], [0.3])):
+        assert plain.quantiles(shares) == pytest.approx(np.quantile(values, shares))
+        expected = np.quantile(values, shares, weights=weights, method="inverted_cdf")
+        assert weighted.quantiles(shares) == pytest.approx(expected)
 
 
 @pytest.mark.parametrize("quantile", [None, 0.9])
@@ -196,7 +209,7 @@ def test_calls_that_repeat_their_unit_add_no_certainty(quantile: float | None) -
 def test_the_limits_of_a_quantile_cover_the_true_one() -> None:
     rng = np.random.default_rng(1)
     errors = np.array([-FIXED, FIXED])
-    limits = [quantile_limits(rng.lognormal(size=2_000), np.ones(2_000), 0.95, 2_000, errors) for _ in range(1_000)]
+    limits = [Distribution(rng.lognormal(size=2_000)).limits(0.95, 2_000, errors) for _ in range(1_000)]
     true = np.exp(1.6448536)
     assert 0.935 < np.mean([low < true < high for low, high in limits]) < 0.97
 
