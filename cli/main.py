@@ -12,7 +12,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli import former
 from cli.console import errors, print_any_character, say
-from cli.startup import import_command, trim_libraries
+from cli.startup import collect_rarely, import_command, trim_libraries
 
 
 class Listed(NamedTuple):
@@ -63,6 +63,7 @@ COMMANDS: Final = {name: listed for group in _GROUPS.values() for name, listed i
 def command() -> None:
     """Run the command line in a process of its own."""
     trim_libraries()
+    collect_rarely()
     main()
 
 

@@ -17,6 +17,11 @@ def trim_libraries() -> None:
     sys.meta_path.insert(0, _WithoutPandas())
 
 
+def collect_rarely() -> None:
+    """Look for garbage after 50,000 new objects, not 700. Most of them belong to modules that a command imports late."""
+    gc.set_threshold(50_000)
+
+
 @cache
 def import_command(module: str) -> ModuleType:
     """Import the module of a command, and exempt all that is loaded by then from garbage collection."""
