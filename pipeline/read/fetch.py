@@ -117,7 +117,7 @@ class Fetch:
         yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end, size=size)
 
     def _runs(self) -> Iterator[Run]:
-        scratch = _new_scratch()
+        scratch = new_scratch()
         for batch in self.batches:
             try:
                 for records, size in unpack(batch, scratch):
@@ -131,7 +131,7 @@ class Fetch:
                 ) from fault
 
 
-def unpack(batch: memoryview, scratch: memoryview | None = None) -> Iterator[Run]:
+def unpack(batch: memoryview, scratch: memoryview) -> Iterator[Run]:
     """Yield the records of a batch, at most `MOST_BYTES` at a time. Successive batches may share a scratch buffer.
 
     Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `LONGEST_VALUE` becomes a
@@ -139,14 +139,14 @@ def unpack(batch: memoryview, scratch: memoryview | None = None) -> Iterator[Run
     """
     if batch[_MAGIC] != _FORMAT:
         raise ValueError(f"message format {batch[_MAGIC]} is older than Kafka 0.11")
-    run = _at_once(batch, scratch or _new_scratch())
+    run = _at_once(batch, scratch)
     if run is not None:
         yield run
     else:
         yield from _one_by_one(batch)
 
 
-def _new_scratch() -> memoryview:
+def new_scratch() -> memoryview:
     """Return a buffer for a batch. Only the part that is used takes memory."""
     return memoryview(pa.allocate_buffer(_RECORDS + MOST_BYTES + 1)).cast("B")
 

@@ -17,7 +17,7 @@ from aiokafka.structs import TopicPartition
 from contracts.errors import TopicsUnfit
 from contracts.records import LONGEST_VALUE, CutValue, Record
 from pipeline.read import fetch
-from pipeline.read.fetch import MOST_BYTES, PART_BYTES, Fetch, FetchPart, unpack
+from pipeline.read.fetch import MOST_BYTES, PART_BYTES, Fetch, FetchPart, new_scratch, unpack
 from tests.pipeline.lab import arrived
 from tests.pipeline.read.batches import CODECS, batch_of, marker, same, values
 
@@ -83,7 +83,9 @@ def test_aborted_records_are_left_out_as_by_aiokafka() -> None:
     ours = _batches(data, aborted=((1, 0),))
     expected = [(1, b"committed"), (2, b"plain"), (4, b"later"), (5, b"and more")]
     assert [(record.offset, record.value) for record in theirs] == expected
-    assert [(record.offset, record.value) for batch in ours for run, _ in unpack(batch) for record in run] == expected
+    assert [
+        (record.offset, record.value) for batch in ours for run, _ in unpack(batch, new_scratch()) for record in run
+    ] == expected
     assert theirs.next_fetch_offset == ours.next_fetch_offset == 8
 
 
@@ -98,7 +100,7 @@ RECORDS: Final = [
 
 
 def records_in(batch: bytes) -> list[Record]:
-    return [record for run, _ in unpack(memoryview(batch)) for record in run]
+    return [record for run, _ in unpack(memoryview(batch), new_scratch()) for record in run]
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -136,7 +138,7 @@ def test_a_small_batch_with_gigabytes_in_it_takes_little_memory(codec: str) -> N
     assert len(batch) < 2 * MIB
     tracemalloc.start()
     offsets = []
-    for run, size in unpack(memoryview(batch)):
+    for run, size in unpack(memoryview(batch), new_scratch()):
         assert size <= MOST_BYTES
         offsets += [record.offset for record in run if record.value == bytes(MIB)]
         del run
@@ -159,7 +161,7 @@ def test_a_value_that_is_too_long_is_cut() -> None:
 def test_a_batch_that_compaction_emptied_has_no_records() -> None:
     batch = bytearray(batch_of([arrived(0, b"a")]))[:61]
     batch[57:61] = bytes(4)
-    assert list(unpack(memoryview(batch))) == [([], 0)]
+    assert list(unpack(memoryview(batch), new_scratch())) == [([], 0)]
 
 
 @pytest.mark.parametrize(
