@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import product
@@ -90,8 +90,8 @@ class EntryReader:
         routes = reported_routes(history.contract, self.query.variations, history.traffic)
         self.connection.register("reported_routes", routes)
         with (
-            sliced(self._read_events("calls.sql", "Reading exposures"), self._slice_count) as calls,
-            sliced(self._read_events("readings.sql", "Reading outcomes"), self._slice_count) as readings,
+            self._read_events("calls.sql", "Reading exposures") as calls,
+            self._read_events("readings.sql", "Reading outcomes") as readings,
         ):
             reduce = partial(self._reduce, calls, readings)
             with closing(repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count)) as reduced:
@@ -100,14 +100,9 @@ class EntryReader:
                     yield entries
 
         if self._cached_count:
-            yield from self._read_facts(entries.schema)
-
-    def _read_facts(self, schema: pa.Schema) -> Iterator[pa.Table]:
-        rows = 0
-        for batch in self.connection.sql(self._render("single_calls.sql", of_facts=True)).to_arrow_reader(_BATCH):
-            rows += len(batch)
-            self.progress("Reading facts", min(rows / self._cached_count, 1))
-            yield pa.Table.from_batches([batch.select(schema.names).cast(schema)])
+            facts = self._stream(self._render("single_calls.sql", of_facts=True), "Reading facts", self._cached_count)
+            for batch in facts:
+                yield pa.Table.from_batches([batch.select(entries.column_names).cast(entries.schema)])
 
     def _reduce(self, all_calls: Slices, all_readings: Slices, query: Prepared, number: int) -> pa.Table:
         window = max(self._windows)
@@ -120,16 +115,21 @@ class EntryReader:
             entries = entries.append_column(name, calls[name].take(entries["entry"]))
         return entries.drop_columns("entry")
 
-    def _read_events(self, template: str, step: str) -> pa.RecordBatchReader:
+    def _read_events(self, template: str, step: str) -> AbstractContextManager[Slices]:
+        expected = self._call_count  # there is about one outcome per call
+        return sliced(self._stream(self._render(template), step, expected), self._slice_count)
+
+    def _stream(self, query: str, step: str, expected_rows: int) -> pa.RecordBatchReader:
+        """Return the rows of a query, and report progress while they are read."""
         self.progress(step, 0)
-        batches = self.connection.sql(self._render(template)).to_arrow_reader(_BATCH)
+        batches = self.connection.sql(query).to_arrow_reader(_BATCH)
 
         def with_progress() -> Iterator[pa.RecordBatch]:
             rows = 0
             for batch in batches:
                 yield batch
                 rows += len(batch)
-                self.progress(step, min(rows / max(self._call_count, 1), 1))  # about one outcome per call
+                self.progress(step, min(rows / max(expected_rows, 1), 1))
 
         return pa.RecordBatchReader.from_batches(batches.schema, with_progress())
 
@@ -191,6 +191,7 @@ class EntryReader:
             "variations": self.variations,
             "sources": self._sources,
             "columns": self.columns,
+            "at_entry": _AT_ENTRY.pattern,
             "windows": self._windows,
             # Control's route is asked for in the flag's window alone.
             "routes_and_windows": [

@@ -3,7 +3,7 @@ WITH calls AS (
     {% include "population/calls.sql" %}
 )
 SELECT
-    COLUMNS('^(unit|variation|scopes|partition|failed|cancelled|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id)$'),
+    unit, variation, scopes, failed, cancelled, COLUMNS('^({{ at_entry }})$'),
     time AS entered_at,
     1 AS calls,
     failed::INTEGER AS unanswered,
