@@ -18,7 +18,7 @@ def trim_libraries() -> None:
 
 
 def collect_rarely() -> None:
-    """Look for garbage after 50,000 new objects, not 700. Most of them belong to modules that a command imports late."""
+    """Look for garbage after 50,000 new objects, not 700. Most belong to modules that a command imports late."""
     gc.set_threshold(50_000)
 
 

@@ -47,6 +47,8 @@ class Comparison:
     has_enough: bool = False
     """Whether both sides have the values that the interval needs to hold."""
     finding: Finding = "open"
+    hidden: float = 0.0
+    """The loss that other routes' values may hide in the estimate of a quantile, in the metric's own unit."""
 
     @property
     def allowed(self) -> float:
@@ -78,8 +80,10 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
     scale = abs(control.value) if margin.is_relative else 1
     improvement = _improvement(effect, metric, margin)
     loss = flattery / scale - improvement.low
+    hidden = 0.0
     if undiluted := _undiluted(pair):
         bound = _estimate(undiluted, metric, standard.limit or standard.level)
+        hidden = abs(bound.absolute.estimate - effect.absolute.estimate)
         loss = flattery / scale - _improvement(bound, metric, margin, scale).low
     elif loss > 0:
         loss /= max(standard.contrast, _NO_CONTRAST)
@@ -93,7 +97,8 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
         finding = "better"
     elif has_enough and loss < margin.amount and has_margin(metric) and standard.contrast >= needed_contrast:
         finding = "as_good"
-    return Comparison(pair, margin, shortfalls, _within_the_possible(effect, pair, metric), loss, has_enough, finding)
+    effect = _within_the_possible(effect, pair, metric)
+    return Comparison(pair, margin, shortfalls, effect, loss, has_enough, finding, hidden)
 
 
 def looks_worse(comparison: Comparison, metric: Metric | Ratio) -> bool:

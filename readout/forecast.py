@@ -87,7 +87,7 @@ class Forecast:
             return None
 
         design = Design(metric.kind, level, self._units.candidate / sum(self._units), candidate.variance)
-        allowed = comparison.margin.in_unit_of(control.value) * seen.contrast
+        allowed = comparison.allowed - comparison.hidden if comparison.hidden else comparison.allowed * seen.contrast
         needed = units_to_show(control, allowed, design)
         if needed is None or needed > control.count + candidate.count or comparison.effect is None:
             return needed

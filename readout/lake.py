@@ -214,7 +214,7 @@ def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> I
         if not any(group.attribute(name).where(lambda value: value is not None).any() for group in groups.values())
     ]
     if absent:
-        yield f"No exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
+        yield f"No first exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
 
 
 def _signals(history: History, context: Context, now: int) -> Iterator[SignalSeen]:

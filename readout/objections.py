@@ -77,6 +77,12 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "Non-inferiority on {metrics} cannot be shown because each {unit} meets both variations: the contrast between "
         "the routes that ran is {contrast:share}, and it needs {needed:share}.",
     ),
+    "diluted_quantile": Wording(
+        "dilution",
+        "Non-inferiority on {metrics} cannot be shown because of fallbacks or crossover: the values of other routes "
+        "may hide a loss beyond the margin.",
+        "Compare single calls with aggregate: each, or reduce the fallbacks.",
+    ),
     # Evidence, of records
     "unaccounted": Wording(
         "accounted", "Records are missing from the account, so the figures may be wrong: run evidence verify."
@@ -118,16 +124,42 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "No event for {metrics} has come from {variation} since {since:moment} UTC, though {other} has some: is it "
         "still published?",
     ),
+    "silent_part": Wording(
+        "unfit",
+        "No event for {metrics} has come from {variation} {place}, though {other} has some: is it still published?",
+    ),
     "lacks_reports": Wording(
         "unfit",
         "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The "
-        "others would count as harmless.",
-        "Run the check for all variations alike.",
+        "others would count as 0.",
+        "Publish it for all variations alike, also where it is 0 or false.",
     ),
     "lacks_fields": Wording(
         "unfit",
         "{lacks:share} of {variation}'s events for {metrics} lack the field, {other_lacks:share} of {other}'s.",
         "Publish it in all variations alike; for a cost, check that the price list has the model.",
+    ),
+    "lacks_calls": Wording(
+        "unfit",
+        "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
+        "{other_has:share} of {other}'s.",
+        "Publish it for every call, also where it is 0 or false.",
+    ),
+    "lacks_amounts": Wording(
+        "unfit",
+        "Every value of {variation} for {metrics} is 0, unlike those of {other}: is a price missing?",
+        "If 0 is right, let other metrics decide.",
+    ),
+    "lacks_ids": Wording(
+        "unfit",
+        "{has:share} of {variation}'s units have the attribute {unit} at entry, and {other_has:share} of {other}'s. "
+        "The others do not count for {metrics}.",
+        "Publish it in all variations alike.",
+    ),
+    "lacks_outcomes": Wording(
+        "unfit",
+        "{lacks:share} of {variation}'s units have no value for {metrics}. In {other}, only failed calls have none: "
+        "are outcomes lost?",
     ),
     "lacks_values": Wording(
         "unfit",
@@ -153,8 +185,8 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     "dominant": Wording(
         "dominant",
-        "The result on {metrics} rests on {dominant}, which has {share:share} of {whole}: without it, the change is "
-        "{row:change}.",
+        "The result on {metrics} rests on {dominant}, with {share:share} of {whole}. For the other units, the change "
+        "is {row:change}.",
         "If it is a bot or a test, exclude its segment.",
     ),
     # Control

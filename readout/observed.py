@@ -53,6 +53,16 @@ class Sample:
     """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
     lacking: float = 0.0
     """The share of a unit's events that lack the metric's field, on average."""
+    lacking_failed: float = 0.0
+    """The part of it that the unit's failed and cancelled calls may account for."""
+    further: float = 0.0
+    """The share of a unit's answered calls that came after its first, on average over the units with any row."""
+    unreported: float = 0.0
+    """The part of it by which these units have fewer events than answered calls."""
+    identified: tuple[int, int] = (0, 0)
+    """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
+    parts: Sequence["Sample"] = ()
+    """The numerator and the denominator of a ratio, per unit."""
 
 
 NOTHING: Final = Sample(None, 0, 0, 0.0)
@@ -89,9 +99,11 @@ class Dominant:
     """Of what it has that share, in the variation in which it has most."""
     others: Pair
     """The metric without it."""
+    more: int = 0
+    """How many further dominant units or values are left out with it, and count for its share."""
 
     def __str__(self) -> str:
-        return f"the {self.attribute or 'unit'} {self.value!r}"
+        return f"the {self.attribute or 'unit'} {self.value!r}" + (f" and {self.more} more" if self.more else "")
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,18 +5,20 @@ One rule serves for a source, an event and a field: the variation that has more 
 
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
+from contracts.aggregates import traits
 from contracts.flags import Metric, Ratio
 from readout.observed import Pair, Sample
 from readout.statistics import differ, uneven
-from readout.thresholds import EXPECTED_SHARE, UNUSUAL
+from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, MANY, UNUSUAL
 
 _ROUNDING: Final = 1e-9
 
-Lack = Literal["events", "reports", "values", "fields"]
-"""What a variation lacks: all events, some reports of a feed, the values of some units, or a field of some events."""
+Lack = Literal["events", "reports", "values", "outcomes", "fields", "calls", "amounts", "ids"]
+"""What a variation lacks: all events, some reports of a feed, the values of some units or of some answered ones, a
+field of some events, the events of some calls, any value but 0, or the attribute that names the metric's unit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,10 +63,14 @@ class _Side:
     is_candidate: bool
 
     def shortfalls(self) -> Iterator[Shortfall]:
+        yield from self._of_ids()
         if not self.own.units or not self.other.units:
             return
         yield from self._of_events() if self._counts_absence else self._of_values()
         yield from self._of_fields()
+        yield from self._of_calls()
+        yield from self._of_amounts()
+        yield from self._of_parts()
 
     def _of_values(self) -> Iterator[Shortfall]:
         """Yield the units without a value. Control's published failures explain as many of its own."""
@@ -78,40 +84,96 @@ class _Side:
         gap = other.known - own.known - explained
         if gap > _ROUNDING and differ(valued, units, self.alpha):
             yield self._shortfall("values", (own.known, other.known), *self._reach(gap / other.known))
+        elif self.is_candidate and other.known + other.failed >= COMPLETE_SHARE:
+            # Only failures take control's values away, so they must not make other losses look usual.
+            expected = other.known + max(other.failed - own.failed, 0)
+            gap = expected - own.known
+            if gap > _ROUNDING and differ([valued[0], round(expected * units[1])], units, self.alpha):
+                yield self._shortfall("outcomes", (own.known, expected), *self._reach(gap / expected))
 
     def _of_events(self) -> Iterator[Shortfall]:
         """Yield what a metric lacks that takes absence for a value, so that every unit seems to have one."""
         own, other = self.own, self.other
         read, units = [own.read, other.read], [own.units, other.units]
         shares = (own.read / own.units, other.read / other.units)
-        is_feed = self._is_feed(shares[1])
 
         if not own.read:
             # Harm that only one variation causes is a result, and no fault of the source.
             is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
-            if (is_feed or not is_result) and uneven(read, units, self.alpha):
+            if (self._is_feed or not is_result) and uneven(read, units, self.alpha):
                 yield self._shortfall("events", shares, math.inf, math.inf)
             return
 
         gap = shares[1] - shares[0] - max(own.failed - other.failed, 0)  # a failed call has no answer to check
-        if is_feed and gap > _ROUNDING and differ(read, units, self.alpha):
+        if self._is_feed and gap > _ROUNDING and differ(read, units, self.alpha):
             largest = 1.0 if self.metric.kind == "proportion" else self._unusual_term / shares[1]
             yield self._shortfall("reports", shares, gap * largest, 0)
 
     def _of_fields(self) -> Iterator[Shortfall]:
         """Yield the events without the metric's field. A sum with missing terms looks like a small one."""
         own, other = self.own, self.other
-        shares = (1 - own.lacking, 1 - other.lacking)
+        explained = 0 if self.is_candidate else max(own.lacking_failed - other.lacking_failed, 0)
+        shares = (1 - own.lacking + explained, 1 - other.lacking)
         is_expected = not self._counts_absence or shares[1] >= EXPECTED_SHARE
-        lacking = [round(sample.lacking * sample.read) for sample in (own, other)]
-        if not is_expected or shares[0] >= shares[1] or not differ(lacking, [own.read, other.read], self.alpha):
-            return
+        read = [own.read, other.read]
+        lacking = [round((1 - share) * count) for share, count in zip(shares, read, strict=True)]
+        if is_expected and shares[0] < shares[1] and differ(lacking, read, self.alpha):
+            yield self._missing_terms("fields", shares, 1 - shares[0] / shares[1])
 
-        missing_share = 1 - shares[0] / shares[1]
+    def _of_calls(self) -> Iterator[Shortfall]:
+        """Yield the further calls of units that have no event, if the other variation has one for each call."""
+        own, other = self.own, self.other
+        if not own.further or not other.further or (self._counts_absence and not self._is_feed):
+            return
+        shares = (1 - own.unreported / own.further, 1 - other.unreported / other.further)
+        unreported = [round(sample.unreported * sample.read) for sample in (own, other)]
+        further = [round(sample.further * sample.read) for sample in (own, other)]
+        if EXPECTED_SHARE <= shares[1] > shares[0] and differ(unreported, further, self.alpha):
+            yield self._missing_terms("calls", shares, own.further * (shares[1] - shares[0]))
+
+    def _of_amounts(self) -> Iterator[Shortfall]:
+        """Yield a cost or a time that is always 0, as gateways report a model that they have no price for."""
+        own, other = self.own, self.other
+        is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
+        is_expected = other.read >= MANY and 1 - other.cleared / other.read >= COMPLETE_SHARE
+        flatters = self.is_candidate == (self.metric.goal == "decrease")
+        if is_amount and is_expected and flatters and own.cleared == own.read >= MANY:
+            yield self._shortfall("amounts", (0, 1), math.inf, math.inf)
+
+    def _of_ids(self) -> Iterator[Shortfall]:
+        """Yield the assigned units that do not name their customer, or whatever the metric's unit is."""
+        identified, units = zip(self.own.identified, self.other.identified, strict=True)
+        shares = (identified[0] / max(units[0], 1), identified[1] / max(units[1], 1))
+        if shares[0] < shares[1] and differ(identified, units, self.alpha):
+            yield self._shortfall("ids", shares, *self._reach(1 - shares[0] / shares[1]))
+
+    def _of_parts(self) -> Iterator[Shortfall]:
+        """Yield what the numerator and the denominator of a ratio lack. Units without a value count for the ratio."""
+        if not self.own.parts or not self.other.parts:
+            return
+        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.own.parts)
+        for number, (metric, own, other) in enumerate(
+            zip(self.metric.parts, self.own.parts, self.other.parts, strict=True)
+        ):
+            per_unit = replace(metric, kind="mean", quantile=None) if metric.per_call or metric.quantile else metric
+            for found in _Side(per_unit, self.alpha, own, other, self.is_candidate).shortfalls():
+                if found.lack in {"values", "outcomes"}:
+                    continue
+                if not denominator or math.isinf(found.up):
+                    yield replace(found, up=math.inf, down=math.inf)
+                elif number == 0:
+                    yield replace(found, up=found.up / denominator, down=found.down / denominator)
+                else:
+                    highest = numerator / (denominator - found.down) if found.down < denominator else math.inf
+                    value, lowest = numerator / denominator, numerator / (denominator + found.up)
+                    yield replace(found, up=highest - value, down=value - lowest)
+
+    def _missing_terms(self, lack: Lack, shares: tuple[float, float], missing_share: float) -> Shortfall:
+        """Return the shortfall of units that have only some of their readings."""
         up, down = self._reach(missing_share)
         if self.metric.kind not in {"proportion", "quantile"}:
             up = missing_share * self._unusual_term
-        yield self._shortfall("fields", shares, up, down)
+        return self._shortfall(lack, shares, up, down)
 
     def _reach(self, missing_share: float) -> tuple[float, float]:
         """Return how far up and down the variation's value moves if a share of its values are the worst ones."""
@@ -132,12 +194,18 @@ class _Side:
         room = max(UNUSUAL * deviation, abs(value), abs(self.other.arm.value))
         return missing_share * room, missing_share * (room if self.own.may_be_negative else value)
 
-    def _is_feed(self, read_share: float) -> bool:
-        """Return whether the source also reports the absence of harm, so that its silence says nothing."""
-        reports_every_unit = self.metric.goal == "decrease" and read_share >= EXPECTED_SHARE
-        is_mostly_cleared = 2 * self.other.cleared > self.other.read
-        has_conditions = isinstance(self.metric, Metric) and bool(self.metric.where)  # harm of another kind counts as 0
-        return is_mostly_cleared and (reports_every_unit or (self._reads_guardrail and not has_conditions))
+    @property
+    def _is_feed(self) -> bool:
+        """Whether the source reports on a unit whatever happened, so that its silence says nothing."""
+        metric, other = self.metric, self.other
+        if not isinstance(metric, Metric):
+            return False
+        read_share = other.read / other.units if metric.goal == "decrease" else 0
+        reads_values = traits(metric.aggregate).reads_values
+        if 2 * other.cleared <= other.read:  # it does not say "no harm", but every unit may have a cost
+            return reads_values and not metric.where and not self._reads_guardrail and read_share >= COMPLETE_SHARE
+        counts_other_harm = bool(metric.where) and not reads_values  # as 0
+        return read_share >= EXPECTED_SHARE or (self._reads_guardrail and not counts_other_harm)
 
     def _shortfall(self, lack: Lack, shares: tuple[float, float], up: float, down: float) -> Shortfall:
         return Shortfall(lack, self.is_candidate, shares, up, down)

@@ -9,6 +9,7 @@ from readout.comparison import Comparison, Finding, Standard, compare
 from readout.observed import NOTHING, Dominant, MetricSeen, Pair
 from readout.result import GOOD, Verdict
 from readout.shortfalls import Shortfall
+from readout.silences import Silence, find_silence
 from readout.thresholds import COMPLETE_SHARE, HIDDEN_MARGIN, LEAST_CONTRAST, MANY, VALUE_GAP
 from sinks.population.cohort import Both
 
@@ -54,6 +55,7 @@ class Ruling(NamedTuple):
     ground: Ground
     shortfall: Shortfall | None = None
     dominant: Dominant | None = None
+    silence: Silence | None = None
 
 
 class Judgement(NamedTuple):
@@ -156,7 +158,10 @@ class _Analysis:
         return None
 
     def _stopped_source(self) -> Ruling | None:
-        return Ruling("unfit", "stopped_source") if self.seen.coverage.stop else None
+        if self.seen.coverage.stop:
+            return Ruling("unfit", "stopped_source")
+        silence = find_silence(self.metric, self.seen)
+        return Ruling("unfit", "stopped_source", silence=silence) if silence else None
 
     def _too_few(self) -> Ruling | None:
         has_enough = self._comparison.has_enough and self.circumstances.has_minimum_units
@@ -165,7 +170,8 @@ class _Analysis:
     def _undecided(self) -> Ruling | None:
         if self._comparison.finding != "open":
             return None
-        return Ruling("open", "diluted") if self.standard.contrast < LEAST_CONTRAST else self._with_dominant("open")
+        is_diluted = self.standard.contrast < LEAST_CONTRAST or self._comparison.hidden > self._comparison.allowed
+        return Ruling("open", "diluted") if is_diluted else self._with_dominant("open")
 
     def _refusals(self) -> Ruling | None:
         """Rule on refused records: those that remain may flatter the candidate."""

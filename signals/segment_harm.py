@@ -14,12 +14,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.comparison import Arm, boundary, half_width, tuned_to, units_needed
-from contracts.quantiles import Distribution
 from contracts.durations import DAY, HOUR
 from contracts.figures import amount
 from contracts.flag_files import SegmentRule
 from contracts.flags import Metric, load_contract
 from contracts.lookalikes import most_alike
+from contracts.quantiles import Distribution
 from contracts.times import format_time
 from signals.detector import Detector, Scale, Stretch, Watch, by_variation
 from signals.readings import is_in_window_sql, is_read_sql, reading_sql

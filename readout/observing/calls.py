@@ -9,13 +9,14 @@ from contracts.durations import DAY
 from contracts.flags import Metric, Ratio
 from readout.observed import Calls, MetricSeen, Sample
 from readout.observing.dominants import Dominance
-from readout.observing.samples import Sampler, sample_of, share_of
+from readout.observing.samples import Sampler, sample_of, share_below, share_of
 from readout.thresholds import ROUTE_SAMPLE
 from sinks.formats.arrays import Booleans
-from sinks.population.cohort import Both, Cohort, Floats, Values
+from sinks.population.cohort import Both, Cohort
 from sinks.population.entries import Group, Percentages
 from sinks.population.population import LATEST, Population
 from sinks.population.traffic import ALWAYS, Span
+from sinks.population.values import Floats, Values
 
 _EXTREME: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
@@ -65,7 +66,8 @@ def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float]
     """Return which observed quantiles bound those of the two routes themselves; None if no routes were mixed.
 
     If a share f of the candidate's values are from other routes, these may be its best ones. Its route's own quantile q
-    is then the observed quantile q(1 - f) + f. Control's values from the candidate's route may be its worst ones.
+    is then the observed quantile q(1 - f) + f. Control's values from the candidate's route are its worst ones as far as
+    the candidate's own values are that bad.
     """
     cohort, quantile = sampler.cohort, metric.quantile
     if quantile is None or contrast_of(sampler, metric) == 1:
@@ -82,9 +84,19 @@ def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float]
         else:  # one call may decide a unit's value
             foreign.append(_share(np.where(percentages > 0, np.uint8(100), np.uint8(0)), weights, values.is_due))
 
-    is_raised = (metric.goal == "increase", metric.goal == "decrease")
-    shifted = (quantile * (1 - share) + share * is_up for share, is_up in zip(foreign, is_raised, strict=True))
-    return Both(*(min(max(each, _EXTREME), 1 - _EXTREME) for each in shifted))
+    def shifted(share: float, below: float) -> float:
+        """Return the observed quantile, given a share of foreign values and how many of these are below it."""
+        return min(max(quantile * (1 - share) + share * below, _EXTREME), 1 - _EXTREME)
+
+    good_end = float(metric.goal == "decrease")
+    in_control, in_candidate = foreign
+    below = 1 - good_end
+    if in_control and in_candidate < 1:
+        best = sample_of(sampler.values.control, cohort.weights.control, shifted(in_control, below)).arm
+        if best and sampler.pair().candidate.arm:
+            observed = share_below(sampler.values.candidate, cohort.weights.candidate, best.value)
+            below = min(max((observed - in_candidate * good_end) / (1 - in_candidate), 0), 1)
+    return Both(shifted(in_control, below), shifted(in_candidate, good_end))
 
 
 def _unreported(population: Population, variation: str) -> float:

@@ -14,8 +14,9 @@ from contracts.quantiles import Distribution
 from readout.observed import Pair, Sample
 from readout.statistics import RUNGS, quantile_reach
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.cohort import Both, Cohort, Floats, Values
+from sinks.population.cohort import Both, Cohort
 from sinks.population.traffic import Span
+from sinks.population.values import Floats, Values
 
 Rows = slice | Integers
 """Some units of a group."""
@@ -55,6 +56,7 @@ class Sampler:
 @np.errstate(over="ignore", invalid="ignore")  # values that are too large are an error of the comparison
 def sample_of(values: Values, weights: Floats, quantile: float | None = None, rows: Rows = EVERY_UNIT) -> Sample:
     """Return the mean, ratio or quantile of these rows."""
+    parts = [sample_of(replace(part, is_due=values.is_due), weights, None, rows) for part in values.parts]
     weights = weights[rows]
     total = values.total[rows]
     is_due = values.is_due[rows] & (weights > 0)
@@ -64,7 +66,7 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     is_read = is_due & values.is_read[rows]
     read = int(np.count_nonzero(is_read))
     if not has_value.any():
-        return Sample(None, units, read, 0.0)
+        return Sample(None, units, read, 0.0, identified=values.identified, parts=parts)
 
     is_complete = bool(np.count_nonzero(has_value) == units)
     due_weight = _dot(weights, is_due) if read < units or not is_complete else 1.0
@@ -74,12 +76,13 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
         read=read,
         known=1.0 if is_complete else _dot(weights, has_value) / due_weight,
         cleared=int(np.count_nonzero(is_read & (total == 0))),
+        identified=values.identified,
+        parts=parts,
     )
-    if read < units and values.unanswered is not None and values.unanswered[rows].any():
-        has_failed = is_due & ~is_read & (values.unanswered[rows] > 0)
+    if read < units and values.failures and values.failures.unanswered[rows].any():
+        has_failed = is_due & ~is_read & (values.failures.unanswered[rows] > 0)
         sample = replace(sample, failed=float(weights[has_failed].sum()) / due_weight)
-    if values.lacking is not None:
-        sample = replace(sample, lacking=_mean_lacking(values.lacking[rows], has_value, is_read))
+    sample = _with_unreported(_with_lacking(sample, values, rows, has_value, is_read), values, rows, is_read)
 
     weights, total = _only(weights, has_value), _only(total, has_value)
     may_be_negative = bool(total.min() < 0)
@@ -101,16 +104,51 @@ def share_of(is_yes: Booleans, weights: Floats) -> Sample:
     return sample_of(Values(everyone, is_yes, is_yes.astype(float)), weights)
 
 
+def share_below(values: Values, weights: Floats, limit: float) -> float:
+    """Return the weighted share of the values that are at most a limit; of the single ones, if there are any."""
+    has_value = values.is_due & (weights > 0) & ~np.isnan(values.total)
+    singles, weights = values.total[has_value], weights[has_value]
+    if values.calls is not None:
+        singles, size = _calls_of(values.calls, EVERY_UNIT, has_value)
+        weights = np.repeat(weights, size)
+    return _dot(weights, singles <= limit) / float(weights.sum())
+
+
 def _only(column: Floats, is_kept: Booleans) -> Floats:
     return column if is_kept.all() else column[is_kept]
 
 
-def _mean_lacking(shares: npt.NDArray[np.float32], has_value: Booleans, is_read: Booleans) -> float:
-    """Return the mean of these shares among the units that have a value and any event."""
-    is_lacking = has_value & (shares > 0)
+def _with_lacking(sample: Sample, values: Values, rows: Rows, has_value: Booleans, is_read: Booleans) -> Sample:
+    """Add the events that lack the field, among the units that have a value and any event."""
+    if values.lacking is None or values.failures is None:
+        return sample
+    is_lacking = has_value & (values.lacking[rows] > 0)
     if not is_lacking.any():
-        return 0.0
-    return round(float(shares[is_lacking].sum(dtype=float)) / int(np.count_nonzero(is_lacking | is_read)), 6)
+        return sample
+
+    shares = values.lacking[rows][is_lacking]
+    unanswered, calls = (column[rows][is_lacking] for column in values.failures)
+    units = int(np.count_nonzero(is_lacking | is_read))
+    of_failures = np.minimum(shares, unanswered / calls)
+    return replace(sample, lacking=_average(shares, units), lacking_failed=_average(of_failures, units))
+
+
+def _with_unreported(sample: Sample, values: Values, rows: Rows, is_read: Booleans) -> Sample:
+    """Add the answered calls that have no event, among the units that have some."""
+    if values.reports is None:
+        return sample
+    has_returned = np.flatnonzero(is_read & (values.reports.answers[rows] > 1))
+    if not len(has_returned):
+        return sample
+
+    events, answers = (column[rows].take(has_returned).astype(np.float32) for column in values.reports)
+    further, unreported = 1 - 1 / answers, np.maximum(1 - events / answers, 0)
+    return replace(sample, further=_average(further, sample.read), unreported=_average(unreported, sample.read))
+
+
+def _average(shares: npt.NDArray[np.floating], units: int) -> float:
+    """Return the mean of so many units, given the shares that are not 0."""
+    return round(float(shares.sum(dtype=float)) / units, 6)
 
 
 def _effective_size(weights: Floats) -> float:

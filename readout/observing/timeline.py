@@ -18,11 +18,12 @@ from readout.format import listed, moment, rounded, to_second
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, ordered
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline
-from sinks.population.cohort import Cohort, Values
+from sinks.population.cohort import Cohort
 from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import RELEASE, Population
 from sinks.population.traffic import ALWAYS, Span
+from sinks.population.values import Values
 
 _STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.until}
 """The steps of a timeline, each with the longest release that gets it."""

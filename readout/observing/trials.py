@@ -23,6 +23,7 @@ from sinks.population.cohort import Both, Cohort, is_awaited
 from sinks.population.entries import Group
 from sinks.population.population import PHASE, RECENT, Population
 from sinks.population.traffic import ALWAYS, Span
+from sinks.population.values import Values
 
 LATELY: Final = 7 * DAY
 """Before the last unit: the time that counts for how fast units come."""
@@ -71,7 +72,7 @@ class TrialReader:
     def _metric(self, metric: Metric | Ratio) -> MetricSeen:
         cohort = self._cohort_of(PHASE, metric.unit)
         measured = cohort.measure(metric, so_far=self.population.is_provisional)
-        sampler = Sampler(cohort, measured.values, metric.quantile)
+        sampler = Sampler(cohort, self._with_identified(measured.values, metric.unit), metric.quantile)
         sampler = replace(sampler, undiluted=undiluted_quantiles(sampler, metric))
         overall = sampler.pair()
         seen = MetricSeen(
@@ -93,6 +94,12 @@ class TrialReader:
         if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
             seen = self._with_recent_traffic(seen, metric)
         return seen
+
+    def _with_identified(self, values: Both[Values], unit: str | None) -> Both[Values]:
+        if unit is None:
+            return values
+        counts = ((int(np.count_nonzero(group.id_hashes(unit))), len(group)) for group in self._cohort.groups)
+        return Both(*(replace(own, identified=count) for own, count in zip(values, counts, strict=True)))
 
     @cached_property
     def _dominance(self) -> Callable[[str | None], Dominance]:

@@ -98,11 +98,13 @@ def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:
     """Yield the metrics that must be shown to be no worse, and cannot be, because the variations ran too much alike."""
     for metric in filter(has_margin, assessment.deciding):
         if assessment.judgements[metric.name].ruling.ground == "diluted":
+            contrast = max(assessment.trial.metrics[metric.name].contrast, 0)
+            cause = "diluted_by_units" if metric.unit else "diluted_by_calls"
             yield assessment.objection(
-                "diluted_by_units" if metric.unit else "diluted_by_calls",
+                cause if contrast < LEAST_CONTRAST else "diluted_quantile",
                 [metric.name],
                 unit=metric.unit,
-                contrast=max(assessment.trial.metrics[metric.name].contrast, 0),
+                contrast=contrast,
                 needed=LEAST_CONTRAST,
             )
 

@@ -11,11 +11,11 @@ import numpy as np
 
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
-from sinks.population.cohort import values_of
 from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.population import Population
 from sinks.population.traffic import Span
+from sinks.population.values import values_of
 
 
 @dataclass(frozen=True)

@@ -6,13 +6,10 @@ from functools import cached_property
 from typing import Generic, NamedTuple, TypeVar
 
 import numpy as np
-import numpy.typing as npt
-import pyarrow as pa
 
 from contracts.aggregates import traits
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Metric, Ratio
-from sinks.formats.arrays import Booleans, Integers
 from sinks.population.entries import Group
 from sinks.population.history import History
 from sinks.population.horizon import Horizon
@@ -20,8 +17,7 @@ from sinks.population.periods import Minutes, Period, find_periods
 from sinks.population.silences import find_own_silences, find_silences, find_stops
 from sinks.population.threads import map_in_threads
 from sinks.population.traffic import ALWAYS, Span
-
-Floats = npt.NDArray[np.float64]
+from sinks.population.values import Floats, Values, ratio_of, values_of
 
 _T = TypeVar("_T")
 
@@ -31,32 +27,6 @@ class Both(NamedTuple, Generic[_T]):
 
     control: _T
     candidate: _T
-
-
-@dataclass(frozen=True, slots=True)
-class Values:
-    """A metric for the units of a group. It is the sum of their `total` divided by the sum of their `size`."""
-
-    is_due: Booleans
-    """Whose value is known, or known to be absent."""
-    is_read: Booleans
-    """For whom any row came."""
-    total: Floats
-    """NaN without a value."""
-    size: Floats | None = None
-    """The denominator of a ratio, or the number of calls; None for 1."""
-    calls: pa.ListArray | None = None
-    """The single values of a metric that compares calls, if a quantile or a view needs them."""
-    is_per_call: bool = False
-    lacking: npt.NDArray[np.float32] | None = None
-    """The share of the unit's events that lack the metric's field. None if that does not matter."""
-    unanswered: Integers | None = None
-    """How many of the unit's calls failed or were cancelled."""
-
-    @property
-    def means(self) -> Floats:
-        """Each unit's value; for a metric that compares calls, their mean."""
-        return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +103,7 @@ class Cohort:
                 *(one or other for one, other in zip(numerator.stopped_since, denominator.stopped_since, strict=True))
             )
             return replace(
-                worse, values=Both(*map(_divide, numerator.values, denominator.values)), stopped_since=stopped_since
+                worse, values=Both(*map(ratio_of, numerator.values, denominator.values)), stopped_since=stopped_since
             )
 
         duration = _time_to_settle(metric) if so_far else metric.window_us
@@ -208,19 +178,6 @@ class Cohort:
         return _merged(spans), Both(*stopped_since)
 
 
-def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
-    """Return a metric for the units of a group."""
-    total = group.summary(metric.name)
-    is_read = ~np.isnan(total)
-    values = Values(
-        is_due, is_read, total, lacking=group.summary(metric.name, "_lacking"), unanswered=group["unanswered"]
-    )
-    if metric.per_call:
-        size = np.nan_to_num(group.summary(metric.name, "_size").astype(float))
-        return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
-    return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
-
-
 def _sides_that_must_deliver(metric: Metric, values: Both[Values]) -> list[int]:
     """Return the variations, 0 for control, whose silence is a gap. Any other silence may be a result."""
     if metric.missing is None:
@@ -249,17 +206,3 @@ def is_awaited(metric: Metric) -> bool:
 def _time_to_settle(metric: Metric) -> int:
     """Return how long after its entry a unit's value so far can be compared, in µs."""
     return min(metric.window_us, metric.after_us + (DAY if is_awaited(metric) else HOUR))
-
-
-def _divide(numerator: Values, denominator: Values) -> Values:
-    total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
-    is_due = numerator.is_due & denominator.is_due
-    return replace(
-        numerator,
-        is_due=is_due,
-        is_read=~np.isnan(total),
-        total=total,
-        size=denominator.total,
-        is_per_call=False,
-        calls=None,
-    )

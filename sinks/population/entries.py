@@ -107,6 +107,11 @@ class Group:
         column = self.entries.metric_columns[metric] + part
         return self[column] if column in self.entries.columns else None
 
+    def answers(self, window: int) -> npt.NDArray[np.uint8]:
+        """Return how many of each unit's calls in a metric window were answered, up to `MOST_COUNTED`."""
+        counts: npt.NDArray[np.uint8] = self[f"answers_{window}"]
+        return counts
+
     def ran(self, variation: str, window: int) -> Percentages:
         """Return how many of each unit's calls in a metric window ran a variation's route."""
         percentages: Percentages = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]

@@ -54,6 +54,9 @@ histories AS (
         {% for route, window in routes_and_windows %}
         , avg(if(age < {{ window }}, 100 * (routes >> {{ route }} & 1), NULL)::FLOAT)::UTINYINT AS ran_{{ route }}_{{ window }}
         {% endfor %}
+        {% for window in windows %}
+        , least(count_if(age < {{ window }} AND NOT (failed OR cancelled)), {{ MOST_COUNTED }})::UTINYINT AS answers_{{ window }}
+        {% endfor %}
     FROM paired_calls
     GROUP BY entry
 ),
@@ -97,13 +100,17 @@ measurements AS (
 )
 SELECT
     * EXCLUDE (variations_met)
-    REPLACE (answered IS TRUE AS answered, variation_mismatch IS TRUE AS variation_mismatch)
+    REPLACE (
+        answered IS TRUE AS answered, variation_mismatch IS TRUE AS variation_mismatch
+        {% for column in columns if column.may_report_calls %}
+        , coalesce({{ column.name }}_events, 0) AS {{ column.name }}_events
+        {% endfor %}
+    )
     {% if query.unit %}
     , (SELECT count(DISTINCT assigned_id) FROM online_calls WHERE online_calls.unit = entries.unit) AS members
     {% endif %}
     {% if query.only %}
     , ARRAY(SELECT [since, until] FROM aftermaths) AS aftermaths
     {% endif %}
-FROM entries
-JOIN histories USING (entry)
-LEFT JOIN measurements USING (entry)
+FROM measurements
+RIGHT JOIN (histories JOIN entries USING (entry)) USING (entry)

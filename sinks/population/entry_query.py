@@ -17,7 +17,7 @@ from sinks.population.routes import reported_routes
 from sinks.population.single_calls import interchangeable_versions
 from sinks.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
 from sinks.population.traffic import Span
-from sinks.query.metrics import Column, EventName, Source, sources_of
+from sinks.query.metrics import MOST_COUNTED, Column, EventName, Source, sources_of
 from sinks.query.repeated import Prepared, repeat
 from sinks.query.templates import render
 
@@ -191,6 +191,7 @@ class EntryReader:
             "variations": self.variations,
             "sources": self._sources,
             "columns": self.columns,
+            "MOST_COUNTED": MOST_COUNTED,
             "at_entry": _AT_ENTRY.pattern,
             "windows": self._windows,
             # Control's route is asked for in the flag's window alone.

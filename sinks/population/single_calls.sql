@@ -17,9 +17,13 @@ SELECT
     {% for route, window in routes_and_windows %}
     , (100 * (routes >> {{ route }} & 1))::UTINYINT AS ran_{{ route }}_{{ window }}
     {% endfor %}
+    {% for window in windows %}
+    , (NOT failed)::UTINYINT AS answers_{{ window }}
+    {% endfor %}
     {% for column in columns %}
     , metrics[{{ column.metric.name | literal }}] AS {{ column.name }}
     , 0::FLOAT AS {{ column.name }}_lacking
+    , ({{ column.name }} IS NOT NULL)::UTINYINT AS {{ column.name }}_events
     {% if column.metric.per_call %}
     , ({{ column.name }} IS NOT NULL)::INTEGER AS {{ column.name }}_size
     , if({{ column.name }} IS NULL, NULL, [{{ column.name }}]) AS {{ column.name }}_calls

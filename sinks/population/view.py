@@ -15,11 +15,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
-from contracts.quantiles import Distribution
 from contracts.flags import Contract, Metric
-from sinks.population.cohort import Cohort, Values
+from contracts.quantiles import Distribution
+from sinks.population.cohort import Cohort
 from sinks.population.history import History
 from sinks.population.population import Population
+from sinks.population.values import Values
 from sinks.query.flag_views import metric_columns, view_name
 from sinks.query.lazy import Lazy
 from sinks.query.session import configure_for_entries

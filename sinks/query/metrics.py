@@ -11,6 +11,9 @@ from sinks.query.conditions import in_entries, in_map, meets
 EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
 
+MOST_COUNTED: Final = 255
+"""Of a unit's answers and events, where these are compared. That takes a byte each."""
+
 _ENDS: Final = ("first", "last")
 
 
@@ -42,6 +45,13 @@ class Column:
         """The SQL for a unit's aggregate as the metric counts it."""
         return as_counted(self.metric, self.name)
 
+    @property
+    def may_report_calls(self) -> bool:
+        """Whether each call may have an event that counts, so that one without it is a missing value."""
+        metric = self.metric
+        is_of_every_event = traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
+        return is_of_every_event and not (metric.where or metric.table)
+
     def summaries(self, with_calls: bool) -> dict[str, str]:  # noqa: FBT001 - a template calls it
         """Return the SQL aggregates that a readout needs of a unit's readings, by column.
 
@@ -59,6 +69,8 @@ class Column:
             summaries[f"{name}_lacking"] = (
                 f"(count({name}_reading) - count({name}))::FLOAT / greatest(count({name}_reading), 1)::FLOAT"
             )
+        if self.may_report_calls:
+            summaries[f"{name}_events"] = f"least(count({name}_reading), {MOST_COUNTED})::UTINYINT"
         return summaries
 
 

@@ -13,11 +13,11 @@ from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import to_microseconds
 from sinks.population import entry_query
-from sinks.population.cohort import values_of
 from sinks.population.entries import Entries
 from sinks.population.entry_query import EntryQuery
 from sinks.population.history import History
 from sinks.population.traffic import Span
+from sinks.population.values import values_of
 from sinks.query.session import configure_for_entries
 from sinks.views import connect
 from tests.readout.lakes import BEGIN

@@ -1,0 +1,91 @@
+"""The values of a metric for the units of a group, with what shows that some are missing."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.flags import Metric
+from sinks.formats.arrays import Booleans, Integers
+from sinks.population.entries import Group
+
+Floats = npt.NDArray[np.float64]
+
+
+class Failures(NamedTuple):
+    """How many of each unit's calls failed or were cancelled, and how many it made."""
+
+    unanswered: Integers
+    calls: Integers
+
+
+class Reports(NamedTuple):
+    """How many events each unit has in a metric's window, and how many answered calls."""
+
+    events: npt.NDArray[np.uint8]
+    answers: npt.NDArray[np.uint8]
+
+
+@dataclass(frozen=True, slots=True)
+class Values:
+    """A metric for the units of a group. It is the sum of their `total` divided by the sum of their `size`."""
+
+    is_due: Booleans
+    """Whose value is known, or known to be absent."""
+    is_read: Booleans
+    """For whom any row came."""
+    total: Floats
+    """NaN without a value."""
+    size: Floats | None = None
+    """The denominator of a ratio, or the number of calls; None for 1."""
+    calls: pa.ListArray | None = None
+    """The single values of a metric that compares calls, if a quantile or a view needs them."""
+    is_per_call: bool = False
+    lacking: npt.NDArray[np.float32] | None = None
+    """The share of the unit's events that lack the metric's field. None if that does not matter."""
+    reports: Reports | None = None
+    """None if a call without an event is no missing value."""
+    failures: Failures | None = None
+    identified: tuple[int, int] = (0, 0)
+    """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
+    parts: Sequence["Values"] = ()
+    """The numerator and the denominator of a ratio."""
+
+    @property
+    def means(self) -> Floats:
+        """Each unit's value; for a metric that compares calls, their mean."""
+        return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
+
+
+def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
+    """Return a metric for the units of a group."""
+    total, events = group.summary(metric.name), group.summary(metric.name, "_events")
+    is_read = ~np.isnan(total)
+    values = Values(
+        is_due,
+        is_read,
+        total,
+        lacking=group.summary(metric.name, "_lacking"),
+        reports=None if events is None else Reports(events, group.answers(metric.window_us)),
+        failures=Failures(group["unanswered"], group["calls"]),
+    )
+    if metric.per_call:
+        size = np.nan_to_num(group.summary(metric.name, "_size").astype(float))
+        return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
+    return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
+
+
+def ratio_of(numerator: Values, denominator: Values) -> Values:
+    """Return the ratio of two metrics. Only a unit that has both has a value."""
+    total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
+    return Values(
+        is_due=numerator.is_due & denominator.is_due,
+        is_read=~np.isnan(total),
+        total=total,
+        size=denominator.total,
+        failures=numerator.failures,
+        parts=[replace(part, size=None, calls=None, is_per_call=False) for part in (numerator, denominator)],
+    )
