@@ -59,6 +59,13 @@ def parse_model(name: str) -> ModelName:
     return ModelName(*match.groups(default=""))
 
 
+def pins(name: str, alias: str) -> bool:
+    """Return whether a name is a dated version of an alias at the same provider. Only Vertex AI writes `@`."""
+    dated, undated = parse_model(name), parse_model(alias)
+    is_same_provider = dated.provider == undated.provider and ("@" in name) == ("@" in alias)
+    return is_same_provider and dated.model == undated.model and bool(dated.snapshot) and not undated.snapshot
+
+
 @lru_cache(maxsize=4096)
 def pattern_of(planned: str) -> str:
     """Return a regular expression for all names of a model that a flag file names.

@@ -121,16 +121,18 @@ class Assessment:
     @cached_property
     def runs_until(self) -> datetime | None:
         """When the primary metric will be known for as many days of entry as the flag file asks for; None if it is."""
-        minimum = self.contract.experiment.minimum_days if self.contract.experiment else None
-        if minimum is None or self.primary is None:
+        if self.primary is None:
             return None
         days = self.trial.metrics[self.primary.name].days
-        if days + DAY_TOLERANCE >= minimum:
+        if self.has_minimum_days(days):
             return None
 
         as_of = self.observed.as_of
         first_value = (self.observed.first or as_of) + timedelta(microseconds=self.primary.window_us)
-        return to_second(max(as_of, first_value) + timedelta(days=minimum - days))
+        return to_second(max(as_of, first_value) + timedelta(days=self._minimum_days - days))
+
+    def has_minimum_days(self, days: float) -> bool:
+        return days + DAY_TOLERANCE >= self._minimum_days
 
     def objection(
         self, cause: str, metrics: Sequence[str] = (), *, breaks: bool = False, **figures: object
@@ -223,6 +225,10 @@ class Assessment:
     @property
     def _forecast(self) -> Forecast:
         return Forecast(self.observed, self.names, self.budget, self.gains_units)
+
+    @property
+    def _minimum_days(self) -> float:
+        return (self.contract.experiment.minimum_days if self.contract.experiment else None) or 0
 
     @property
     def _minimum_units(self) -> int:

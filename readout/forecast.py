@@ -24,7 +24,11 @@ class Forecast:
 
     def ready_at(self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison) -> datetime | None:
         """Return when it will be known that a metric is within its margin."""
-        last_entry = self._last_entry(metric, seen, comparison, self.budget.deciding(metric.role))
+        level = self.budget.deciding(metric.role)
+        last_entry = self._last_entry(metric, seen, comparison, level)
+        values = sum(sample.arm.count for sample in seen.overall if sample.arm)
+        if comparison.has_enough and (self._values_needed(metric, seen, comparison, level) or 0) <= values:
+            last_entry = None  # it does not wait for units
 
         end = self.observed.planned_end
         if end and metric.role != "other" and (last_entry is None or last_entry > end):

@@ -38,14 +38,17 @@ def find_halt(assessment: Assessment) -> Halt | None:
 
 
 def awaits_values(assessment: Assessment) -> bool:
-    """Return whether units that have entered will still get values of deciding metrics."""
+    """Return whether units that have entered will still get values, or unread time may make up `minimumDays`."""
     last = max((period.until for period in assessment.trial.periods if period.weight), default=None)
     if last is None or assessment.observed.imported is not None:
         return False
 
     for metric in assessment.deciding:
-        coverage = assessment.trial.metrics[metric.name].coverage
+        seen = assessment.trial.metrics[metric.name]
+        coverage = seen.coverage
         overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window_us)
-        if (coverage.pending_units and overdue < SOURCE_DELAY) or (coverage.has_tail and overdue < REPAIR_TIME):
+        may_last = assessment.runs_until is not None and assessment.has_minimum_days(seen.days + seen.unread_days)
+        is_behind = coverage.has_tail or may_last
+        if (coverage.pending_units and overdue < SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
             return True
     return False

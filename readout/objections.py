@@ -69,8 +69,8 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     "diluted_by_calls": Wording(
         "dilution",
-        "Non-inferiority on {metrics} cannot be shown because of fallbacks or crossover: the contrast between the "
-        "routes that ran is {contrast:share}, and it needs {needed:share}.",
+        "Non-inferiority on {metrics} cannot be shown because of fallbacks, crossover or an alias of the same model: "
+        "the contrast between the routes that ran is {contrast:share}, and it needs {needed:share}.",
     ),
     "diluted_by_units": Wording(
         "dilution",

@@ -148,6 +148,8 @@ class MetricSeen:
     coverage: Coverage = Coverage()
     days: float = 0.0
     """Days of entry for which it has values."""
+    unread_days: float = 0.0
+    """Further days up to the end of the test, of which workers have not read all events yet."""
     entered: int = 0
     arrivals: float | None = None
     """For a metric on another unit, such as customers: how many have entered, and new ones per assigned unit lately."""
@@ -158,6 +160,8 @@ class MetricSeen:
     recent_segments: Sequence[Segment] = ()
     """Of the scope `RECENT_SEGMENTS`."""
     dominants: Sequence[Dominant] = ()
+    alongside: Mapping[str, Pair] = field(default_factory=dict)
+    """By other candidate: of the units that entered while that one was compared with control too."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,7 +86,7 @@ DAY_TOLERANCE: Final = 0.25
 """Days by which `minimumDays` may fall short, since the windows of the last hours have not ended."""
 
 HOLIDAY: Final = timedelta(days=4)
-"""The longest time without any traffic that is part of the week's rhythm: a weekend with two holidays."""
+"""The longest time without new units that is part of the week's rhythm: a weekend with two holidays."""
 
 ABANDONED_DAYS: Final = 7
 """Without any call of a variation for a whole week, its comparison has ended."""

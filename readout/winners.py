@@ -2,16 +2,24 @@
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
+from readout.comparison import compare
 from readout.decision import Advice, reasons_of
 from readout.objections import Objection
 from readout.observed import ordered
 from readout.statistics import Interval
 
 _WINS: Final = ("expand", "make_default")
+
+
+class _Lead(NamedTuple):
+    """By how much one candidate's improvement exceeds another's."""
+
+    size: float
+    is_shown: bool
 
 
 def choose_winner(assessments: Sequence[Assessment], advice: Mapping[str, Advice]) -> dict[str, Advice]:
@@ -21,17 +29,17 @@ def choose_winner(assessments: Sequence[Assessment], advice: Mapping[str, Advice
         return dict(advice)
 
     metric = _telling_metric(winners)
-    # A winner that was taken out of use is not brought back.
-    best, *others = sorted(
-        winners,
-        key=lambda each: (each.trial.calls.is_running.candidate, _improvement(each, metric).estimate),
-        reverse=True,
+    by_lead = sorted(
+        winners, key=lambda one: sum(_lead(one, other, metric).size < 0 for other in winners if other is not one)
     )
+    # A winner that was taken out of use is not brought back.
+    best = max(by_lead, key=lambda each: each.trial.calls.is_running.candidate)
+    others = [each for each in by_lead if each is not best]
     chosen = dict(advice)
-    rivals = [each for each in others if _improvement(each, metric).estimate <= _improvement(best, metric).estimate]
+    rivals = [each for each in others if _lead(best, each, metric).size >= 0]
     if rivals:
-        second = max(rivals, key=lambda each: _improvement(each, metric).estimate)
-        is_shown = all(_is_ahead(_improvement(best, metric), _improvement(each, metric)) for each in rivals)
+        second = rivals[0]
+        is_shown = all(_lead(best, each, metric).is_shown for each in rivals)
         lead = best.objection(
             "clear_lead" if is_shown else "unclear_lead", other=second.names.candidate, metric=metric.name
         )
@@ -51,14 +59,22 @@ def _telling_metric(winners: Sequence[Assessment]) -> Metric | Ratio:
     return next(metric for metric in metrics if any(each.verdict(metric) == "better" for each in winners))
 
 
-def _improvement(assessment: Assessment, metric: Metric | Ratio) -> Interval:
-    effect = assessment.judgements[metric.name].comparison.effect
-    return effect.absolute.towards(metric.goal) if effect else Interval(-math.inf, -math.inf, math.inf)
+def _lead(one: Assessment, other: Assessment, metric: Metric | Ratio) -> _Lead:
+    """Compare the effects of two candidates while both ran. That is conservative where they share control's units."""
+    own, others = _improvement(one, other, metric), _improvement(other, one, metric)
+    if own is None or others is None:  # they never ran at the same time
+        effects = (each.judgements[metric.name].comparison.effect for each in (one, other))
+        sizes = [each.absolute.towards(metric.goal).estimate if each else 0 for each in effects]
+        return _Lead(sizes[0] - sizes[1], is_shown=False)
+    size = own.estimate - others.estimate
+    return _Lead(size, size > math.hypot(own.estimate - own.low, others.high - others.estimate))
 
 
-def _is_ahead(one: Interval, other: Interval) -> bool:
-    """Return whether an effect exceeds another. That is conservative where both share control's units."""
-    return one.estimate - other.estimate > math.hypot(one.estimate - one.low, other.high - other.estimate)
+def _improvement(assessment: Assessment, rival: Assessment, metric: Metric | Ratio) -> Interval | None:
+    seen = assessment.trial.metrics[metric.name]
+    pair = seen.alongside.get(rival.names.candidate, seen.overall)
+    effect = compare(pair, metric, assessment.standard(metric)).effect
+    return effect.absolute.towards(metric.goal) if effect else None
 
 
 def _with_reason(assessment: Assessment, advice: Mapping[str, Advice], reason: Objection) -> Advice:

@@ -82,11 +82,14 @@ class TrialReader:
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=[*_trend(replace(sampler, undiluted=None), overall)],
             dominants=self._dominance(metric.unit).of_metric(sampler, metric),
+            alongside={rival: sampler.without(spans).pair() for rival, spans in self._without_rivals.items()},
         )
         if metric.unit:
             seen = replace(seen, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
         if metric.role == "primary":
-            seen = replace(seen, days=days_with_values(sampler, self._entry_time(metric)))
+            phase, known = self._entry_time(metric)
+            unread = 0 if phase.until == ALWAYS.until else phase.length - known.length
+            seen = replace(seen, days=days_with_values(sampler, known), unread_days=unread / DAY)
         if metric.role != "other":
             seen = replace(seen, final=self._final(sampler, metric, seen.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
@@ -105,12 +108,13 @@ class TrialReader:
     def _dominance(self) -> Callable[[str | None], Dominance]:
         return cache(lambda unit: Dominance(self.population, self._cohort_of(PHASE, unit)))
 
-    def _entry_time(self, metric: Metric | Ratio) -> Span:
-        """Return the time of the phase in which a unit must have entered to have a value of a metric by now."""
+    def _entry_time(self, metric: Metric | Ratio) -> tuple[Span, Span]:
+        """Return the time of the phase, and the part in which a unit must have entered to have a value by now."""
         population = self.population
         spans = population.history.during([population.phase], population.candidates[self.candidate]) or [ALWAYS]
         known_until = min(population.horizon.complete_until(part) for part in metric.parts)
-        return Span(spans[0].since, min(spans[-1].until, known_until - metric.window_us))
+        phase = Span(spans[0].since, spans[-1].until)
+        return phase, phase.within(Span(0, known_until - metric.window_us))
 
     def _with_recent_traffic(self, seen: MetricSeen, metric: Metric | Ratio) -> MetricSeen:
         recent, segments = {}, []
@@ -127,6 +131,16 @@ class TrialReader:
     def _undeclared(self) -> list[Span]:
         periods = [period for period in self._periods if period.is_declared is False]
         return [Span(to_microseconds(period.from_), to_microseconds(period.until)) for period in periods]
+
+    @cached_property
+    def _without_rivals(self) -> dict[str, list[Span]]:
+        """By other candidate: the times in which it was not compared with control."""
+        spans = {}
+        for rival in (name for name in self.population.candidates if name != self.candidate):
+            periods = [period for period in self.population.cohort(rival).periods if period.weight]
+            limits = [0, *(time for period in periods for time in (period.since, period.until)), ALWAYS.until]
+            spans[rival] = [*map(Span, limits[::2], limits[1::2])]
+        return spans
 
     def _declared(self, sampler: Sampler) -> Pair | None:
         return sampler.without(self._undeclared).pair() if self._undeclared else None

@@ -13,7 +13,7 @@ from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from sinks.population.entries import Group
 from sinks.population.history import History
-from sinks.population.population import Population
+from sinks.population.population import RELEASE, Population
 from sinks.population.traffic import Span
 from sinks.population.values import values_of
 
@@ -50,7 +50,7 @@ class UnitEntry:
 
     @property
     def known_until(self) -> datetime:
-        return to_datetime(int(self.population.horizon.by_partition[self._group["partition"][0]]))
+        return to_datetime(int(self.population.horizon.by_partition.take(self._group["partition"][0], mode="clip")))
 
     def has(self, mark: str) -> bool:
         return bool(self._group[mark][0])
@@ -84,6 +84,14 @@ class UnitEntry:
     def reason_against(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
         return f"it was exposed {self.population.why_not_at(to_microseconds(exposed_at))}"
+
+    @property
+    def first_exposure(self) -> datetime | None:
+        """When the unit entered the release, in whichever state; None if it did not."""
+        population = self.population
+        entries = population.entries(min(population.candidates.values(), default=0), population.only_of)
+        times = [time for name in entries.variations for time in entries.group(name, RELEASE).entered_at]
+        return to_datetime(int(min(times))) if times else None
 
     @cached_property
     def _left_out(self) -> list[Span]:

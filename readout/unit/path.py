@@ -50,11 +50,13 @@ def path_of(lake: str | Path, unit: str) -> PathOfUnit:
     """Return all that the lake knows of a unit, by flag. Raises UnknownUnit, and what `connect` raises."""
     by_flag, flags_with_other_units = query_unit(lake, partial(_find_unit, unit), unit)
     flags: list[UnderFlag] = []
-    for key in flags_with_other_units if by_flag.keys() <= {None} else ():
-        with reading(
-            lake, partial(_as_other_unit, unit, key, by_flag.get(None, [])), flag=key, flag_views=False
-        ) as own:
+    # It takes a pass over a flag's events to find a customer, so only an ID that may be one is looked for.
+    without_flag = [row for row in next(iter(by_flag.values()), []) if row["fate"] == "by_unit"]
+    for key in flags_with_other_units if without_flag or by_flag.keys() <= {None} else ():
+        read = partial(_as_other_unit, unit, key, by_flag.get(key, without_flag))
+        with reading(lake, read, flag=key, flag_views=False) as own:
             flags += own
+    as_other = {under.flag_key for under in flags}
 
     if flags:  # its events without a flag are shown there
         rest = [row for row in by_flag.pop(None, []) if row["fate"] != "by_unit"]
@@ -66,7 +68,8 @@ def path_of(lake: str | Path, unit: str) -> PathOfUnit:
             flags.append(UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
             continue
         with reading(lake, partial(_under_flag, unit, flag_key, rows), flag=flag_key, flag_views=False) as under:
-            flags.append(under)
+            if under.windows or under.counts_as or flag_key not in as_other:
+                flags.append(under)
 
     if not flags:
         raise UnknownUnit(about_unknown(lake, unit))
@@ -90,21 +93,24 @@ def _as_other_unit(
     configure_for_entries(connection)
     history = History.read(connection, flag_key)
     metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric) and metric.unit]
-    rows = [row for row in rows if row["fate"] == "by_unit"]
+    records = msgspec.convert(rows, list[RecordOfUnit])
 
     found = []
     for attribute in dict.fromkeys(metric.unit for metric in metrics):
         entry = UnitEntry.read(connection, history, unit, attribute)
         if entry.variation is not None:
-            kept = [row for row in rows if not entry.is_left_out(row["time"])]
+            kept = [row for row in rows if row["fate"] == "by_unit" and not entry.is_left_out(row["time"])]
             under = UnderFlag(
                 flag_key=flag_key,
                 counts_as=entry.variation,
                 why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
                 metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics if metric.unit == attribute],
-                records=msgspec.convert(rows, list[RecordOfUnit]),
+                records=records,
             )
             found.append(under)
+        elif exposed_at := entry.first_exposure:
+            why = entry.reason_against(exposed_at)
+            found.append(UnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
     return found
 
 

@@ -71,7 +71,7 @@ owned AS (
 SELECT
     hash(owner) AS unit,
     time,
-    xor(unit, copy) AS copy,
+    hash(unit, copy) AS copy,
     {{ codes.position("variation", variations) }} AS variation,
     CASE WHEN is_excluded THEN 0 {% for until, bits in query.scope_bits %}WHEN time < {{ until }} THEN {{ bits }} {% endfor %}ELSE 0 END::UTINYINT AS scopes,
     {{ codes.is_during(offline) }} AS is_offline,

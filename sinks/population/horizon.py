@@ -55,7 +55,7 @@ class Horizon:
     """The limits of what is known of a flag's metrics. Times are in µs."""
 
     by_partition: Integers
-    """The time up to which all events are in the lake."""
+    """The time up to which all events are in the lake. The last one is for any further partitions, which are gone."""
     watermark: int
     """Of the slowest partition. Windows that were closed early do not advance it."""
     by_table: Mapping[str, int]
@@ -122,7 +122,7 @@ class Horizon:
 def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> Integers:
     rows = connection.execute(_PARTITIONS, {"flag_key": history.contract.flag_key}).fetchall()
     partitions, watermarks, closed_until, last_calls = np.array(rows or [(0, 0, 0, 0)], np.int64).T
-    until = np.full(partitions.max() + 1, watermarks.min())
+    until = np.full(partitions.max() + 2, watermarks.min())
     until[partitions] = watermarks
 
     # A worker with --close-windows closes windows ahead of the watermark. That holds until further calls come.

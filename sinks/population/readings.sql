@@ -10,7 +10,7 @@ WITH readings AS (
 SELECT
     hash(unit_id) AS unit,
     epoch_us(event_time) AS time,
-    * EXCLUDE (unit_id, event_time) REPLACE (xor(hash(unit_id), copy) AS copy, {{ codes.position("named", variations) }} AS named)
+    * EXCLUDE (unit_id, event_time) REPLACE (hash(unit_id, copy) AS copy, {{ codes.position("named", variations) }} AS named)
 FROM readings
 WHERE NOT {{ codes.is_during(offline) }} {{ "AND unit_id = " ~ query.only | literal if query.only }}
     {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import DIMENSIONS, Contract, Route
+from contracts.models import pins
 from sinks.population.traffic import Traffic
 
 Report = tuple[str | None, str | None, str | None]
@@ -90,14 +91,14 @@ class _Test:
         return set().union(*differences) if all(differences) else set()
 
     def _is_more_specific(self, variation: str, other: str, report: Report) -> bool:
-        """Return whether a variation pins the reported model, while the other has an alias of it."""
+        """Return whether a variation pins the reported model, while the other has its alias at the same provider."""
         route = self.routes[variation]
         alias = self.routes[other]
         if report[0] is None or route.model_route is None or alias.model_route is None:
             return False
         if _differences(route, alias).intersection(route.drift(*report)):
             return False
-        return alias.accepts_model(route.model_route) and not route.accepts_model(alias.model_route)
+        return pins(route.model_route, alias.model_route)
 
 
 def _differences(one: Route, other: Route) -> set[str]:

@@ -10,7 +10,7 @@ from readout import words
 from readout.readout import readout
 from sinks.imports import ImportFindings
 from tests.readout.observations import observation, with_metric
-from tests.readout.releases import COST, MINUTE, SOLVED, Play, metric, row, said, status
+from tests.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
 from tests.readout.test_decision import BETTER, EQUAL, WORSE, in_state
 from tests.readout.test_proofs import better, guarded
 
@@ -118,6 +118,77 @@ def test_no_win_rests_on_one_customer(tmp_path, attributes, gain_of_others, prop
     assert ("rests on the customer_id 'acme'" in said(result)) == (proposal == "continue")
 
 
+@pytest.mark.parametrize("attribute", ["tenant", "org_uuid", "accountId"])
+def test_no_win_rests_on_two_customers(tmp_path, attribute):
+    play = Play(tmp_path)
+    for number, (day, unit, variation) in enumerate(play.units(0, 5, 1_500)):
+        customer = ("acme", "bigco")[number % 5] if number % 5 < 2 else f"c{number % 75}"
+        rate = 0.25 + 0.7 * (variation == "candidate" and number % 5 < 2)
+        play.call(day, unit, variation, rate, ran={"attributes": {attribute: customer}})
+    result = play.read()
+    assert (result.proposal, row(result).cause) == ("continue", "dominant")
+    assert "' and 1 more, with 4" in said(result)
+
+
+def test_no_win_rests_on_a_small_customer_with_much_of_the_total(tmp_path):
+    play = Play(tmp_path, primaryMetric="cost", guardrailMetrics=[], metrics={"cost": COST | {"margin": "1%"}})
+    for number, (day, unit, variation) in enumerate(play.units(0, 5, 4_000)):
+        customer = "acme" if number % 25 == 0 else unit
+        cost = 1 if customer != "acme" else 50 if variation == "control" else 1
+        play.call(day, unit, variation, cost=cost, ran={"attributes": {"customer_id": customer}})
+    assert "rests on the customer_id 'acme'" in said(play.read())
+
+
+def test_a_script_in_the_denominator_of_a_ratio_hides_no_harm(tmp_path):
+    counts = {name: metric(None, "mean", "count", "decrease", "1d", event=name) for name in ("error", "done")}
+    errors = {"kind": "ratio", "numerator": "error", "denominator": "done", "goal": "decrease"}
+    play = Play(tmp_path, metrics={"solved": SOLVED, **counts, "errors": errors}, guardrailMetrics=["errors"])
+    for day, unit, variation, rate in better(play, count=1_000):
+        play.call(day, unit, variation, rate)
+        if play.rng.random() < 0.3:
+            play.send("outcomes", day, unit, variation, event="error")
+    for number in range(1_000):
+        play.call(1 + number / 2_000, "script", "candidate")
+    result = play.read()
+    assert (row(result, "errors").verdict, row(result, "errors").cause) == ("open", "dominant")
+
+
+def test_units_whose_events_have_their_own_id_are_not_copies_of_each_other(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 0.02, 50):
+        play.call(day, unit, variation, ran={"eventId": unit}, eventId=unit)
+    play.expose(1, "later", "control")
+    play.work()
+    assert play.ask("SELECT count(*), count(solved) FROM comparison_route") == [(51, 50)]
+
+
+@pytest.mark.parametrize(
+    ("goal", "factor", "is_good"),
+    [("decrease", 1, True), ("decrease", 1.3, False), ("increase", 1, True), ("increase", 0.75, False)],
+)
+def test_routes_that_fall_back_to_each_other_get_a_verdict_on_a_quantile(tmp_path, goal, factor, is_good):
+    quantile = 0.95 if goal == "decrease" else 0.05
+    play = guarded(tmp_path, speed=metric("ms", "quantile", "max", goal, quantile=quantile, margin="20%"))
+    for day, unit, variation, rate in better(play, count=4_000):
+        fell_back = bool(play.rng.random() < 0.15)
+        route = "candidate" if (variation == "candidate") != fell_back else "control"
+        ran = {"fallbackUsed": fell_back, "modelRoute": MODELS[route]}
+        play.call(
+            day, unit, variation, rate, ran=ran, ms=play.rng.lognormal(7, 0.3) * (factor if route == "candidate" else 1)
+        )
+    assert (row(play.read(), "speed").verdict == "as_good") == is_good
+
+
+def test_no_date_is_promised_if_fallbacks_may_hide_the_whole_margin(tmp_path):
+    play = guarded(tmp_path, latency=metric("ms", "quantile", "max", "decrease", quantile=0.95, margin="5%"))
+    for day, unit, variation, rate in better(play, count=1_500):
+        ran = {"fallbackUsed": True, "modelRoute": "backup"} if play.rng.random() < 0.4 else {}
+        play.call(day, unit, variation, rate, ran=ran, ms=play.rng.lognormal(7, 1))
+    result = play.read()
+    assert (row(result, "latency").cause, row(result, "latency").ready_at) == ("diluted", None)
+    assert "the values of other routes may hide a loss" in said(result)
+
+
 @pytest.mark.parametrize(("slower", "verdict"), [(1, "as_good"), (1.4, "open")])
 def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path, slower, verdict):
     play = guarded(tmp_path, latency=metric("ms", "quantile", "max", "decrease", quantile=0.95, margin="35%"))
@@ -136,6 +207,11 @@ def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path,
         pytest.param(("gpt-4o-2024-08-06", "gpt-4o"), ("gpt-4o-2024-08-06", "gpt-4o-2024-11-20"), 1, id="alias"),
         pytest.param(("gpt-4o", "gpt-4o-2024-11-20"), ("gpt-4o-2024-08-06", "gpt-4o-2024-11-20"), 1, id="snapshot"),
         pytest.param(("gpt-4o", "gpt-4o-2024-11-20"), ("gpt-4o-2024-11-20",) * 2, 0, id="the same snapshot"),
+        pytest.param(("gpt-4o", "azure/gpt-4o-2024-11-20"), ("gpt-4o-2024-11-20",) * 2, 1, id="pinned elsewhere"),
+        pytest.param(("claude-4", "claude-4@20250514"), ("claude-4-20250514", "claude-4@20250514"), 1, id="Vertex"),
+        pytest.param(
+            ("us.anthropic.claude-4-20250514-v1:0", "claude-4"), ("claude-4-20250514",) * 2, 1, id="from Bedrock"
+        ),
     ],
 )
 def test_routes_that_accept_the_same_answer_are_told_apart(tmp_path, routes, answers, contrast):
@@ -175,6 +251,47 @@ def test_nights_and_weekends_count_for_the_minimum_days_but_no_long_break(tmp_pa
     for day in (day for day in range(16) if day not in idle):
         play.traffic(day + 0.35, day + 0.75, 150, gain=0.2)
     assert play.read().next_step == step
+
+
+def office_hours(play, days):
+    for day in (day for day in range(days) if day % 7 < 5):
+        play.traffic(day + 0.35, day + 0.75, 100, gain=0.25)
+
+
+def test_an_uptime_probe_does_not_take_the_weekends_away(tmp_path):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
+    office_hours(play, 16)
+    for hour in range(15 * 24):
+        play.call(hour / 24, "probe", "control")
+    assert play.read().next_step == "make_default"
+
+
+@pytest.mark.parametrize(("offline", "step"), [([], "make_default"), ([("offline", 8), ("ab", 11)], "keep_control")])
+def test_days_count_on_which_only_earlier_users_return_but_no_outage(tmp_path, offline, step):
+    play = Play(tmp_path, states=[("ab", 0), *offline, ("decision", 14)], minimumDays=14)
+    for number, (day, unit, variation, rate) in enumerate(better(play, days=2, count=800)):
+        for time in (day, *(range(2, 15) if number < 10 else ())):
+            play.call(time + 0.4, unit, variation, rate)
+    assert play.read().next_step == step
+
+
+def test_a_test_that_ends_after_a_weekend_waits_until_workers_have_read_that_far(tmp_path):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)
+    office_hours(play, 14)
+    play.now = 14.3
+    assert play.read().next_step == "continue"
+    play.traffic(14.35, 14.5, 10)
+    assert play.read().next_step == "make_default"
+
+
+def test_winners_are_ranked_by_the_time_in_which_both_ran(tmp_path):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 8)])
+    play.traffic(0, 4, 1_500, base=0.1, gain=0.85)
+    shares = {"control": 0.34, "candidate": 0.33, "third": 0.33}
+    play.edit(allocation=shares)
+    for day, unit, variation in play.units(4, 8.2, 1_500, shares):
+        play.call(day, unit, variation, {"control": 0.1, "candidate": 0.3, "third": 0.55}[variation])
+    assert play.read().next_steps == {"candidate": "keep_control", "third": "make_default"}
 
 
 @pytest.mark.parametrize(("solved", "lead"), [(0.8, "that lead is shown"), (0.701, "that lead may be chance")])

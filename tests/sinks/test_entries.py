@@ -137,6 +137,10 @@ def model_entry(events, scope):
         entry[name] = pytest.approx(aggregate(values)) if values or name == "count" else None
         if name == "sum":
             entry["lacking"] = pytest.approx(1 - len(values) / len(read)) if read else 0
+            entry["events"] = len(read)
+            entry["answers"] = sum(
+                not call.fields["failed"] and call.hours < opener.hours + HOURS[name] for call in within
+            )
     return entry
 
 
@@ -149,6 +153,7 @@ def rows_of(entries, contract, scope):
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
         columns["ran"] = group.ran("candidate", contract.window_us)
         columns["lacking"] = np.nan_to_num(group.summary("sum", "_lacking"))
+        columns |= {"events": group.summary("sum", "_events"), "answers": group.answers(HOURS["sum"] * HOUR)}
         columns |= {each.name: values_of(group, each, np.ones(len(group), bool)).means for each in contract.all_metrics}
         for row, unit in enumerate(group["unit_id"].to_pylist()):
             cells = {name: None if np.isnan(column[row]) else column[row].item() for name, column in columns.items()}
