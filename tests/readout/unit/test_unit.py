@@ -235,6 +235,31 @@ def test_a_metric_cites_no_record_that_an_outage_leaves_out(tmp_path, aggregate,
     assert path_of(tmp_path, "unaffected").flags[0].why == ""
 
 
+def _with_customers(root, **fields):
+    refunded = metric(None, "proportion", "happened", "decrease", event="refund", unit="customer_id")
+    play = Play(root, metrics={"solved": SOLVED, "cost": COST, "refunded": refunded}, **fields)
+    play.call(0.5, "a", "candidate", ran={"attributes": {"customer_id": "c1"}})
+    play.send("outcomes", 0.51, "c1", None, event="refund")
+    play.traffic(1, 2, 2)
+    return play
+
+
+def test_a_customer_counts_although_one_of_its_events_names_the_flag(tmp_path):
+    play = _with_customers(tmp_path)
+    play.send("outcomes", 0.52, "c1", "candidate", event="survey", score=3)
+    play.work()
+    [under] = path_of(tmp_path, "c1").flags
+    assert (under.counts_as, [each.value for each in under.metrics]) == ("candidate", [1])
+    assert [record.fate for record in under.records] == ["by_unit", "unjoined"]
+
+
+def test_a_customer_of_the_canary_is_told_why_it_does_not_count(tmp_path):
+    _with_customers(tmp_path, states=[("canary", 0), ("ab", 1)]).work()
+    [under] = path_of(tmp_path, "c1").flags
+    assert (under.flag_key, under.counts_as) == ("route", None)
+    assert "in the state canary" in under.why
+
+
 def test_a_customer_counts_with_the_unit_that_it_entered_with(tmp_path: Path) -> None:
     refunded = {"event": "refund", "kind": "proportion", "aggregate": "happened", "goal": "decrease", "window": "1h"}
     refunded["unit"] = "customer_id"
