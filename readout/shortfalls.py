@@ -149,24 +149,25 @@ class _Side:
 
     def _of_parts(self) -> Iterator[Shortfall]:
         """Yield what the numerator and the denominator of a ratio lack. Units without a value count for the ratio."""
-        if not self.own.parts or not self.other.parts:
-            return
-        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.own.parts)
-        for number, (metric, own, other) in enumerate(
-            zip(self.metric.parts, self.own.parts, self.other.parts, strict=True)
-        ):
+        parts = zip(self.metric.parts, self.own.parts, self.other.parts, strict=False)
+        for number, (metric, own, other) in enumerate(parts):
             per_unit = replace(metric, kind="mean", quantile=None) if metric.per_call or metric.quantile else metric
             for found in _Side(per_unit, self.alpha, own, other, self.is_candidate).shortfalls():
-                if found.lack in {"values", "outcomes"}:
-                    continue
-                if not denominator or math.isinf(found.up):
-                    yield replace(found, up=math.inf, down=math.inf)
-                elif number == 0:
-                    yield replace(found, up=found.up / denominator, down=found.down / denominator)
-                else:
-                    highest = numerator / (denominator - found.down) if found.down < denominator else math.inf
-                    value, lowest = numerator / denominator, numerator / (denominator + found.up)
-                    yield replace(found, up=highest - value, down=value - lowest)
+                if found.lack not in {"values", "outcomes"}:
+                    up, down = self._reach_of_ratio(found, is_of_numerator=number == 0)
+                    yield replace(found, up=up, down=down)
+
+    def _reach_of_ratio(self, of_part: Shortfall, *, is_of_numerator: bool) -> tuple[float, float]:
+        """Return how far up and down a ratio moves with one of its parts."""
+        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.own.parts)
+        if not denominator or math.isinf(of_part.up):
+            return math.inf, math.inf
+        if is_of_numerator:
+            return of_part.up / denominator, of_part.down / denominator
+
+        highest = numerator / (denominator - of_part.down) if of_part.down < denominator else math.inf
+        value, lowest = numerator / denominator, numerator / (denominator + of_part.up)
+        return highest - value, value - lowest
 
     def _missing_terms(self, lack: Lack, shares: tuple[float, float], missing_share: float) -> Shortfall:
         """Return the shortfall of units that have only some of their readings."""

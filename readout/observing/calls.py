@@ -1,15 +1,13 @@
 """What became of a cohort's calls: which routes they ran, whether they were answered, and whether they go on."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 import numpy as np
 
 from contracts.durations import DAY
-from contracts.flags import Metric, Ratio
 from readout.observed import Calls, MetricSeen, Sample
 from readout.observing.dominants import Dominance
-from readout.observing.samples import Sampler, sample_of, share_below, share_of
+from readout.observing.samples import Sampler, sample_of, share_of
 from readout.thresholds import ROUTE_SAMPLE
 from sinks.formats.arrays import Booleans
 from sinks.population.cohort import Both, Cohort
@@ -17,8 +15,6 @@ from sinks.population.entries import Group, Percentages
 from sinks.population.population import LATEST, Population
 from sinks.population.traffic import ALWAYS, Span
 from sinks.population.values import Floats, Values
-
-_EXTREME: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
 
 def read_calls(population: Population, cohort: Cohort, dominance: Dominance, recent: Mapping[str, Cohort]) -> Calls:
@@ -33,14 +29,14 @@ def read_calls(population: Population, cohort: Cohort, dominance: Dominance, rec
     unanswered_lately = {scope: _unanswered(own).pair() for scope, own in recent.items() if own.is_concurrent}
 
     ran_lately = _ran_own_route(next(iter(recent.values())))
-    own_route_lately = _share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= ROUTE_SAMPLE else 1.0
+    own_route_lately = mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= ROUTE_SAMPLE else 1.0
     latest = population.cohort(cohort.names.candidate, LATEST).groups
     stops = zip(cohort.names, cohort.stops, strict=True)
     return Calls(
         unanswered=MetricSeen(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
         rates={name: share_of(is_marked, weights) for name, is_marked in marks.items()},
-        own_route=_share(_ran_own_route(cohort), weights),
-        control_route=_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
+        own_route=mean_share(_ran_own_route(cohort), weights),
+        control_route=mean_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
         own_route_lately=own_route_lately,
         latest_unanswered=Both(*(_share_of_calls(group, "unanswered") for group in latest)),
         latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
@@ -48,55 +44,6 @@ def read_calls(population: Population, cohort: Cohort, dominance: Dominance, rec
         quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
         unreported=_unreported(population, cohort.names.candidate),
     )
-
-
-def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
-    """Return by how much more the candidate's units ran its route than control's, in the metric's own window."""
-    cohort = sampler.cohort
-    if not all(values.is_due.any() for values in sampler.values):
-        return 1.0
-    control, candidate = (
-        _share(group.ran(cohort.names.candidate, metric.window_us), weights, values.is_due)
-        for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
-    )
-    return round(candidate - control, 6)
-
-
-def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float] | None:
-    """Return which observed quantiles bound those of the two routes themselves; None if no routes were mixed.
-
-    If a share f of the candidate's values are from other routes, these may be its best ones. Its route's own quantile q
-    is then the observed quantile q(1 - f) + f. Control's values from the candidate's route are its worst ones as far as
-    the candidate's own values are that bad.
-    """
-    cohort, quantile = sampler.cohort, metric.quantile
-    if quantile is None or contrast_of(sampler, metric) == 1:
-        return None
-
-    foreign = []
-    for is_candidate, group, weights, values in zip(
-        (False, True), cohort.groups, cohort.weights, sampler.values, strict=True
-    ):
-        percentages = group.ran(cohort.names.candidate, metric.window_us)
-        percentages = 100 - percentages if is_candidate else percentages
-        if values.is_per_call and values.size is not None:
-            foreign.append(_share(percentages, weights * values.size, values.is_due))
-        else:  # one call may decide a unit's value
-            foreign.append(_share(np.where(percentages > 0, np.uint8(100), np.uint8(0)), weights, values.is_due))
-
-    def shifted(share: float, below: float) -> float:
-        """Return the observed quantile, given a share of foreign values and how many of these are below it."""
-        return min(max(quantile * (1 - share) + share * below, _EXTREME), 1 - _EXTREME)
-
-    good_end = float(metric.goal == "decrease")
-    in_control, in_candidate = foreign
-    below = 1 - good_end
-    if in_control and in_candidate < 1:
-        best = sample_of(sampler.values.control, cohort.weights.control, shifted(in_control, below)).arm
-        if best and sampler.pair().candidate.arm:
-            observed = share_below(sampler.values.candidate, cohort.weights.candidate, best.value)
-            below = min(max((observed - in_candidate * good_end) / (1 - in_candidate), 0), 1)
-    return Both(shifted(in_control, below), shifted(in_candidate, good_end))
 
 
 def _unreported(population: Population, variation: str) -> float:
@@ -114,7 +61,7 @@ def _ran_own_route(cohort: Cohort) -> Percentages:
     return np.where(group["route_drift"], np.uint8(0), percentages)
 
 
-def _share(percentages: Percentages, weights: Floats, is_counted: Booleans | None = None) -> float:
+def mean_share(percentages: Percentages, weights: Floats, is_counted: Booleans | None = None) -> float:
     """Return the weighted mean of the units' percentages, from 0 to 1."""
     if len(percentages) and percentages.min() == percentages.max():  # the usual case
         return int(percentages[0]) / 100

@@ -104,9 +104,11 @@ def share_of(is_yes: Booleans, weights: Floats) -> Sample:
     return sample_of(Values(everyone, is_yes, is_yes.astype(float)), weights)
 
 
-def share_below(values: Values, weights: Floats, limit: float) -> float:
-    """Return the weighted share of the values that are at most a limit; of the single ones, if there are any."""
+def share_below(values: Values, weights: Floats, limit: float) -> float | None:
+    """Return the weighted share of the values or single calls that are at most a limit; None without any."""
     has_value = values.is_due & (weights > 0) & ~np.isnan(values.total)
+    if not has_value.any():
+        return None
     singles, weights = values.total[has_value], weights[has_value]
     if values.calls is not None:
         singles, size = _calls_of(values.calls, EVERY_UNIT, has_value)

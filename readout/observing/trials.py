@@ -11,8 +11,9 @@ from contracts.durations import DAY
 from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime, to_microseconds
 from readout.observed import INCIDENTS, RECENT_SEGMENTS, Coverage, MetricSeen, Pair, Point, Segment, Trial, ordered
-from readout.observing.calls import contrast_of, read_calls, undiluted_quantiles
+from readout.observing.calls import read_calls
 from readout.observing.days import days_with_values
+from readout.observing.dilution import contrast_of, undiluted_quantiles
 from readout.observing.dominants import Dominance
 from readout.observing.samples import Sampler
 from readout.observing.segments import Members, find_segments
