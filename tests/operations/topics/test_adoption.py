@@ -170,6 +170,18 @@ def test_readouts_find_units_in_the_partitions_of_all_generations(tmp_path: Path
         assert [record.kind for record in under.records] == ["exposure", "outcome"]
 
 
+def test_a_late_unit_is_explained_after_its_partition_is_gone(tmp_path: Path) -> None:
+    world = World(tmp_path / "lake", 5)
+    world.publish(*(exposure(f"later_{number}", 200) for number in range(40)))
+    world.work()
+    for unit in CLOSED:
+        world.publish(exposure(unit, 20), outcome(unit, 30))
+    world.work()
+    world.replace_cluster(1, mirror=True)
+    world.adoption().apply()
+    assert {path_of(world.lake, unit).flags[0].counts_as for unit in CLOSED} == {"control"}
+
+
 def test_deleted_rows_do_not_return_with_a_mirror(world: World) -> None:
     world.work()
     Erasure(world.lake, ["open_1"], clock=world.clock, new_id=world.new_id).run(lambda: "")
