@@ -48,7 +48,7 @@ class Comparison:
     """Whether both sides have the values that the interval needs to hold."""
     finding: Finding = "open"
     hidden: float = 0.0
-    """The loss that other routes' values may hide in the estimate of a quantile, in the metric's own unit."""
+    """The loss that other routes' values may add to a quantile, after any gain, in the metric's own unit."""
 
     @property
     def allowed(self) -> float:
@@ -83,7 +83,8 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
     hidden = 0.0
     if undiluted := _undiluted(pair):
         bound = _estimate(undiluted, metric, standard.limit or standard.level)
-        hidden = abs(bound.absolute.estimate - effect.absolute.estimate)
+        observed, worst = (each.absolute.towards(metric.goal).estimate for each in (effect, bound))
+        hidden = max(min(observed, 0) - worst, 0)
         loss = flattery / scale - _improvement(bound, metric, margin, scale).low
     elif loss > 0:
         loss /= max(standard.contrast, _NO_CONTRAST)

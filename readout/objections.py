@@ -126,7 +126,7 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     "silent_part": Wording(
         "unfit",
-        "No event for {metrics} has come from {variation} {place}, though {other} has some: is it still published?",
+        "No event for {metrics} has come from {candidate} {place}, though {control} has some: is it still published?",
     ),
     "lacks_reports": Wording(
         "unfit",
@@ -147,8 +147,8 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     "lacks_amounts": Wording(
         "unfit",
-        "Every value of {variation} for {metrics} is 0, unlike those of {other}: is a price missing?",
-        "If 0 is right, let other metrics decide.",
+        "Every value of {candidate} for {metrics} is 0, unlike those of {control}: is a price missing?",
+        "If 0 is right, add missing: 0 to the metric.",
     ),
     "lacks_ids": Wording(
         "unfit",

@@ -51,6 +51,8 @@ class Sample:
     """Units for which rows came, and gave 0: a check that found no harm."""
     failed: float = 0.0
     """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
+    unserved: float = 0.0
+    """The part of it that had no other call."""
     lacking: float = 0.0
     """The share of a unit's events that lack the metric's field, on average."""
     lacking_failed: float = 0.0
@@ -58,7 +60,8 @@ class Sample:
     further: float = 0.0
     """The share of a unit's answered calls that came after its first, on average over the units with any row."""
     unreported: float = 0.0
-    """The part of it by which these units have fewer events than answered calls."""
+    surplus: float = 0.0
+    """The shares by which these units have fewer events than answered calls, and more."""
     identified: tuple[int, int] = (0, 0)
     """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
     parts: Sequence["Sample"] = ()

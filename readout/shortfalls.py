@@ -84,9 +84,9 @@ class _Side:
         gap = other.known - own.known - explained
         if gap > _ROUNDING and differ(valued, units, self.alpha):
             yield self._shortfall("values", (own.known, other.known), *self._reach(gap / other.known))
-        elif self.is_candidate and other.known + other.failed >= COMPLETE_SHARE:
+        elif self.is_candidate and other.known + other.unserved >= COMPLETE_SHARE:
             # Only failures take control's values away, so they must not make other losses look usual.
-            expected = other.known + max(other.failed - own.failed, 0)
+            expected = other.known + max(other.unserved - own.failed, 0)
             gap = expected - own.known
             if gap > _ROUNDING and differ([valued[0], round(expected * units[1])], units, self.alpha):
                 yield self._shortfall("outcomes", (own.known, expected), *self._reach(gap / expected))
@@ -128,7 +128,9 @@ class _Side:
         shares = (1 - own.unreported / own.further, 1 - other.unreported / other.further)
         unreported = [round(sample.unreported * sample.read) for sample in (own, other)]
         further = [round(sample.further * sample.read) for sample in (own, other)]
-        if EXPECTED_SHARE <= shares[1] > shares[0] and differ(unreported, further, self.alpha):
+        is_one_per_call = shares[1] - other.surplus / other.further >= EXPECTED_SHARE
+        # A few more are missing if outcomes are slower, so that the window's end cuts them off.
+        if is_one_per_call and shares[0] < EXPECTED_SHARE * shares[1] and differ(unreported, further, self.alpha):
             yield self._missing_terms("calls", shares, own.further * (shares[1] - shares[0]))
 
     def _of_amounts(self) -> Iterator[Shortfall]:
@@ -136,7 +138,7 @@ class _Side:
         own, other = self.own, self.other
         is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
         is_expected = other.read >= MANY and 1 - other.cleared / other.read >= COMPLETE_SHARE
-        flatters = self.is_candidate == (self.metric.goal == "decrease")
+        flatters = self.is_candidate and self.metric.goal == "decrease" and not self._counts_absence
         if is_amount and is_expected and flatters and own.cleared == own.read >= MANY:
             yield self._shortfall("amounts", (0, 1), math.inf, math.inf)
 
@@ -197,16 +199,13 @@ class _Side:
 
     @property
     def _is_feed(self) -> bool:
-        """Whether the source reports on a unit whatever happened, so that its silence says nothing."""
+        """Whether the source also reports the absence of harm, so that its silence says nothing."""
         metric, other = self.metric, self.other
-        if not isinstance(metric, Metric):
+        if not isinstance(metric, Metric) or 2 * other.cleared <= other.read:
             return False
-        read_share = other.read / other.units if metric.goal == "decrease" else 0
-        reads_values = traits(metric.aggregate).reads_values
-        if 2 * other.cleared <= other.read:  # it does not say "no harm", but every unit may have a cost
-            return reads_values and not metric.where and not self._reads_guardrail and read_share >= COMPLETE_SHARE
-        counts_other_harm = bool(metric.where) and not reads_values  # as 0
-        return read_share >= EXPECTED_SHARE or (self._reads_guardrail and not counts_other_harm)
+        reports_every_unit = metric.goal == "decrease" and other.read / other.units >= EXPECTED_SHARE
+        counts_other_harm = bool(metric.where) and not traits(metric.aggregate).reads_values  # as 0
+        return reports_every_unit or (self._reads_guardrail and not counts_other_harm)
 
     def _shortfall(self, lack: Lack, shares: tuple[float, float], up: float, down: float) -> Shortfall:
         return Shortfall(lack, self.is_candidate, shares, up, down)

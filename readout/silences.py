@@ -1,34 +1,27 @@
-"""Finds a segment, or recent traffic, in which one variation has none of the events that it has elsewhere.
+"""Finds a segment, or recent traffic, in which the candidate has none of the harmful events that it has elsewhere.
 
-Its units then count as 0, which flatters the candidate, and the totals do not show it.
+Its units then count as 0, which flatters it, and the totals do not show that.
 """
 
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from contracts.flags import Metric, Ratio
 from readout.observed import MetricSeen, Pair, Segment
 from sinks.population.cohort import Both
 from sinks.population.silences import has_stopped
 
-
-class Silence(NamedTuple):
-    """Where a variation has had no events."""
-
-    is_of_candidate: bool
-    where: Segment | str
-    """A segment, or the name of a scope of recent traffic."""
+Silence = Segment | str
+"""A segment, or the name of a scope of recent traffic."""
 
 
 def find_silence(metric: Metric | Ratio, seen: MetricSeen) -> Silence | None:
     """Return the longest such recent time, or else the first such segment."""
-    places: list[tuple[Segment | str, Pair]] = [*reversed([*seen.recent.items()])]
+    places: list[tuple[Silence, Pair]] = [*reversed([*seen.recent.items()])]
     places += [(segment, segment.pair) for segment in seen.segments]
-    for where, pair in places:
+    for place, pair in places:
         for part, overall, there in zip(metric.parts, _parts(seen.overall), _parts(pair), strict=False):
-            is_of_candidate = part.goal == "decrease"
-            if _must_deliver(part, overall) and _is_silent(overall, there, side=int(is_of_candidate)):
-                return Silence(is_of_candidate, where)
+            if _must_deliver(part, overall) and _is_silent(overall, there):
+                return place
     return None
 
 
@@ -38,14 +31,14 @@ def _parts(pair: Pair) -> Iterator[Pair]:
 
 
 def _must_deliver(metric: Metric, overall: Pair) -> bool:
-    """Return whether silence gives a value and is no result. A guardrail that only reports harm may be silent."""
-    return metric.missing is not None and (metric.reads != "guardrail" or any(sample.cleared for sample in overall))
+    """Return whether silence looks like a gain. A guardrail that only reports harm may be silent."""
+    may_be_silent = metric.reads == "guardrail" and not any(sample.cleared for sample in overall)
+    return metric.missing is not None and metric.goal == "decrease" and not may_be_silent
 
 
-def _is_silent(overall: Pair, there: Pair, side: int) -> bool:
-    """Return whether a variation has next to no events where the other's rate, and its own lead, predict many."""
-    own_rate, other_rate, other_rate_there = (
-        sample.read / max(sample.units, 1) for sample in (overall[side], overall[1 - side], there[1 - side])
-    )
-    expected = there[side].units * other_rate_there * min(own_rate / other_rate, 1) if other_rate else 0
-    return bool(has_stopped(expected, there[side].read))
+def _is_silent(overall: Pair, there: Pair) -> bool:
+    """Return whether the candidate has no event where control's rate, less the candidate's lead, predicts many."""
+    control_rate, rate, control_rate_there = (each.read / max(each.units, 1) for each in (*overall, there.control))
+    if there.candidate.read or not control_rate:
+        return False
+    return bool(has_stopped(there.candidate.units * control_rate_there * min(rate / control_rate, 1)))

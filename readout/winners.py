@@ -60,19 +60,22 @@ def _telling_metric(winners: Sequence[Assessment]) -> Metric | Ratio:
 
 
 def _lead(one: Assessment, other: Assessment, metric: Metric | Ratio) -> _Lead:
-    """Compare the effects of two candidates while both ran. That is conservative where they share control's units."""
-    own, others = _improvement(one, other, metric), _improvement(other, one, metric)
-    if own is None or others is None:  # they never ran at the same time
-        effects = (each.judgements[metric.name].comparison.effect for each in (one, other))
-        sizes = [each.absolute.towards(metric.goal).estimate if each else 0 for each in effects]
-        return _Lead(sizes[0] - sizes[1], is_shown=False)
-    size = own.estimate - others.estimate
-    return _Lead(size, size > math.hypot(own.estimate - own.low, others.high - others.estimate))
+    """Compare two candidates while both ran, or else over all their time, which shows nothing.
+
+    The test is conservative where they share control's units.
+    """
+    own, others = _improvement(one, metric, other), _improvement(other, metric, one)
+    if own and others:
+        behind, ahead = sorted((own, others), key=lambda each: each.estimate)
+        if ahead.estimate - behind.estimate > math.hypot(ahead.estimate - ahead.low, behind.high - behind.estimate):
+            return _Lead(own.estimate - others.estimate, is_shown=True)
+    own, others = _improvement(one, metric), _improvement(other, metric)
+    return _Lead((own.estimate if own else 0) - (others.estimate if others else 0), is_shown=False)
 
 
-def _improvement(assessment: Assessment, rival: Assessment, metric: Metric | Ratio) -> Interval | None:
+def _improvement(assessment: Assessment, metric: Metric | Ratio, rival: Assessment | None = None) -> Interval | None:
     seen = assessment.trial.metrics[metric.name]
-    pair = seen.alongside.get(rival.names.candidate, seen.overall)
+    pair = seen.alongside.get(rival.names.candidate, seen.overall) if rival else seen.overall
     effect = compare(pair, metric, assessment.standard(metric)).effect
     return effect.absolute.towards(metric.goal) if effect else None
 

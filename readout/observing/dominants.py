@@ -4,13 +4,14 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from itertools import groupby
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
 from contracts.flags import Metric, Ratio
-from readout.observed import Dominant
+from readout.observed import Dominant, Pair
 from readout.observing.samples import Sampler
 from readout.thresholds import DOMINANT_SHARE, MANY
 from sinks.formats.arrays import Booleans
@@ -75,11 +76,26 @@ class Dominance:
         holders = [*self._by_units]
         for whole, amounts in _sums(sampler.values, metric):
             holders += [*self._heavy_units(whole, amounts), *self._customers(whole, amounts)]
-        return _measure(sampler, holders)
+        return [*_measure(sampler, holders), *(self._groups(sampler) if metric.role == "primary" else ())]
 
     def of_units(self, sampler: Sampler) -> list[Dominant]:
         """Return the first of these, for a share in which each unit counts once."""
         return _measure(sampler, self._by_units)
+
+    def _groups(self, sampler: Sampler) -> Iterator[Dominant]:
+        """Yield the dominant values of an attribute together, if they have most of the effect but not of the units.
+
+        Without so many units, an effect that all have would often no longer be shown.
+        """
+        for _, of_attribute in groupby(self._by_units, lambda holder: holder.attribute):
+            largest, *others = holders = [*of_attribute]
+            rows = Both(*map(np.logical_or.reduce, zip(*(each.rows for each in holders), strict=True)))
+            share = max(float(own.mean()) for own in rows if len(own))
+            if others and 2 * share < 1:
+                [group] = _measure(sampler, [largest._replace(share=share, rows=rows, more=len(others))])
+                effect = _effect(sampler.pair())
+                if effect and 2 * _effect(group.others) / effect < 1:
+                    yield group
 
     @cached_property
     def _by_units(self) -> list[_Holder]:
@@ -103,18 +119,11 @@ class Dominance:
         return found
 
     def _customers(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Holder]:
-        """Yield each dominant value of an ID attribute, and all of them together if most of the whole is left."""
+        """Yield each dominant value of an ID attribute."""
         for attribute, columns, value_of in self._ids:
-            found = [
-                _Holder(attribute, value, _share(amounts, rows), whole, rows)
-                for number, rows in _frequent(columns, amounts)
-                if (value := value_of(number)) is not None
-            ]
-            yield from found
-            if len(found) > 1:
-                rows = Both(*map(np.logical_or.reduce, zip(*(each.rows for each in found), strict=True)))
-                if 2 * _share(amounts, rows) < 1:
-                    yield found[0]._replace(share=_share(amounts, rows), rows=rows, more=len(found) - 1)
+            for number, rows in _frequent(columns, amounts):
+                if (value := value_of(number)) is not None:
+                    yield _Holder(attribute, value, _share(amounts, rows), whole, rows)
 
     def _heavy_units(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Holder]:
         """Yield the heaviest unit, together with all others that are dominant: one script seldom comes alone."""
@@ -185,6 +194,10 @@ def _share(amounts: Both[Floats], rows: Both[Booleans]) -> float:
 def _total(amounts: Floats) -> float:
     """Return the sum; infinite if so few units have any that a large share is nothing special."""
     return float(amounts.sum()) if np.count_nonzero(amounts) >= MANY else np.inf
+
+
+def _effect(pair: Pair) -> float:
+    return pair.candidate.arm.value - pair.control.arm.value if pair.control.arm and pair.candidate.arm else 0.0
 
 
 def _measure(sampler: Sampler, holders: Sequence[_Holder]) -> list[Dominant]:

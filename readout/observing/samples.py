@@ -81,7 +81,10 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     )
     if read < units and values.failures and values.failures.unanswered[rows].any():
         has_failed = is_due & ~is_read & (values.failures.unanswered[rows] > 0)
-        sample = replace(sample, failed=float(weights[has_failed].sum()) / due_weight)
+        is_unserved = has_failed & (values.failures.unanswered[rows] == values.failures.calls[rows])
+        sample = replace(
+            sample, failed=_dot(weights, has_failed) / due_weight, unserved=_dot(weights, is_unserved) / due_weight
+        )
     sample = _with_unreported(_with_lacking(sample, values, rows, has_value, is_read), values, rows, is_read)
 
     weights, total = _only(weights, has_value), _only(total, has_value)
@@ -144,8 +147,13 @@ def _with_unreported(sample: Sample, values: Values, rows: Rows, is_read: Boolea
         return sample
 
     events, answers = (column[rows].take(has_returned).astype(np.float32) for column in values.reports)
-    further, unreported = 1 - 1 / answers, np.maximum(1 - events / answers, 0)
-    return replace(sample, further=_average(further, sample.read), unreported=_average(unreported, sample.read))
+    excess = events / answers - 1
+    return replace(
+        sample,
+        further=_average(1 - 1 / answers, sample.read),
+        unreported=_average(np.maximum(-excess, 0), sample.read),
+        surplus=_average(np.maximum(excess, 0), sample.read),
+    )
 
 
 def _average(shares: npt.NDArray[np.floating], units: int) -> float:

@@ -13,7 +13,6 @@ from readout.observed import Dominant, ordered
 from readout.proofs.proof import Proof
 from readout.rows import effect_row
 from readout.shortfalls import Shortfall
-from readout.silences import Silence
 from readout.thresholds import EXPECTED_SHARE, LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE
 
 
@@ -105,8 +104,9 @@ def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | No
             return assessment.objection("only_yes", share=1 - known, breaks=True)
         case "shortfall" if ruling.shortfall:
             return _of_shortfall(assessment, metric, ruling.shortfall)
-        case "stopped_source" if ruling.silence:
-            return _of_silence(assessment, ruling.silence)
+        case "stopped_source" if where := ruling.silence:
+            place = f"in the {where}" if isinstance(where, str) else f"for {where.attribute} {where.value}"
+            return assessment.objection("silent_part", place=place, breaks=True)
         case "stopped_source" if stop := coverage.stop:
             other, name = assessment.names if stop.is_of_candidate else assessment.names[::-1]
             return assessment.objection(
@@ -146,13 +146,6 @@ def _of_shortfall(assessment: Assessment, metric: Metric | Ratio, shortfall: Sho
         unit=metric.unit,
         breaks=shortfall.is_of_candidate,
     )
-
-
-def _of_silence(assessment: Assessment, silence: Silence) -> Objection:
-    other, name = assessment.names if silence.is_of_candidate else assessment.names[::-1]
-    where = silence.where
-    place = f"in the {where}" if isinstance(where, str) else f"for {where.attribute} {where.value}"
-    return assessment.objection("silent_part", variation=name, other=other, place=place, breaks=silence.is_of_candidate)
 
 
 def _of_dominant(assessment: Assessment, metric: Metric | Ratio, dominant: Dominant) -> Objection:

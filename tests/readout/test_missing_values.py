@@ -62,13 +62,32 @@ def test_every_call_needs_its_event_if_controls_calls_have_one(tmp_path, reporte
     assert ("After a unit's first call, 0% of candidate's answered calls" in said(result)) == is_lacking
 
 
-def test_a_cost_that_all_of_controls_units_have_is_expected(tmp_path):
+def test_a_cache_that_spares_calls_is_a_gain(tmp_path):
     play = guarded(tmp_path, usd=USAGE | {"missing": 0})
     for number, (day, unit, variation, rate) in enumerate(better(play, count=600)):
         play.call(day, unit, variation, rate)
         if variation == "control" or number % 2:
             play.send("outcomes", day, unit, variation, event="usage", usd=1)
-    assert_paused(play.read(), "usd", "have a result for usd, and 100% of control's")
+    assert row(play.read(), "usd").verdict == "better"
+
+
+def test_slower_outcomes_that_the_end_of_a_window_cuts_off_are_no_loss(tmp_path):
+    play = guarded(tmp_path, usd=USAGE | {"aggregate": "mean"})
+    for day, unit, variation, rate in better(play, count=400):
+        for time in (day + minute * MINUTE for minute in (0, 10, 20, 30, 40, 57)):
+            play.call(time, unit, variation, rate)
+            play.send("outcomes", time + 5 * MINUTE * (variation == "candidate"), unit, variation, event="usage", usd=1)
+    assert row(play.read(), "usd").verdict != "unfit"
+
+
+def test_failures_of_control_do_not_make_ratings_mandatory(tmp_path):
+    play = guarded(tmp_path, stars=metric("stars", "mean", "mean", "increase", event="rating"))
+    for number, (day, unit, variation, rate) in enumerate(better(play, count=800)):
+        play.expose(day, unit, variation, failed=variation == "control")
+        play.call(day + MINUTE, unit, variation, rate)
+        if number % 5 < 2:
+            play.send("outcomes", day + 2 * MINUTE, unit, variation, event="rating", stars=4)
+    assert row(play.read(), "stars").verdict == "as_good"
 
 
 def test_a_sampled_check_with_a_condition_must_run_for_the_candidate(tmp_path):
@@ -80,10 +99,13 @@ def test_a_sampled_check_with_a_condition_must_run_for_the_candidate(tmp_path):
     assert_paused(play.read(), "unsafe", "has come from candidate")
 
 
-def test_a_cost_that_is_always_zero_is_a_missing_price(tmp_path):
+def test_a_cost_that_is_always_zero_is_a_missing_price_until_the_flag_file_says_otherwise(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 5, 600, gain=0.2, cost=0)
-    assert_paused(play.read(), "cost", "is a price missing?")
+    assert_paused(play.read(), "cost", "is a price missing? If 0 is right, add missing: 0")
+    play.edit(metrics={"solved": SOLVED, "cost": COST | {"missing": 0}})
+    play.traffic(5, 5.1, 10, cost=0)
+    assert row(play.read(), "cost").verdict == "better"
 
 
 def test_an_event_that_stops_while_users_return_is_no_gain(tmp_path):

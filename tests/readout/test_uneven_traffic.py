@@ -130,6 +130,15 @@ def test_no_win_rests_on_two_customers(tmp_path, attribute):
     assert "' and 1 more, with 4" in said(result)
 
 
+def test_a_gain_that_all_have_does_not_rest_on_the_largest_customers_together(tmp_path):
+    play = Play(tmp_path)
+    for number, (day, unit, variation) in enumerate(play.units(0, 5, 1_800)):
+        customer = f"big{number % 9}" if number % 9 < 4 else unit
+        rate = float(number // 9 % 25 < (15 if variation == "candidate" else 12))
+        play.call(day, unit, variation, rate, ran={"attributes": {"customer_id": customer}})
+    assert row(play.read()).verdict == "better"
+
+
 def test_no_win_rests_on_a_small_customer_with_much_of_the_total(tmp_path):
     play = Play(tmp_path, primaryMetric="cost", guardrailMetrics=[], metrics={"cost": COST | {"margin": "1%"}})
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 4_000)):
