@@ -143,7 +143,7 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
         "{other_has:share} of {other}'s.",
-        "Publish it for every call, also where it is 0 or false.",
+        "Publish it for every call, also where it is 0 or false. If it comes late, lengthen the metric's window.",
     ),
     "lacks_amounts": Wording(
         "unfit",

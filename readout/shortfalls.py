@@ -150,12 +150,16 @@ class _Side:
             yield self._shortfall("ids", shares, *self._reach(1 - shares[0] / shares[1]))
 
     def _of_parts(self) -> Iterator[Shortfall]:
-        """Yield what the numerator and the denominator of a ratio lack. Units without a value count for the ratio."""
+        """Yield what the numerator and the denominator of a ratio lack."""
+        ignored = {"values", "outcomes"}  # the ratio has no value for these units either
+        if len({(part.reads, part.event, part.table) for part in self.metric.parts}) == 1:
+            ignored |= {"reports", "calls"}  # a rate per event holds for any number of events
+
         parts = zip(self.metric.parts, self.own.parts, self.other.parts, strict=False)
         for number, (metric, own, other) in enumerate(parts):
             per_unit = replace(metric, kind="mean", quantile=None) if metric.per_call or metric.quantile else metric
             for found in _Side(per_unit, self.alpha, own, other, self.is_candidate).shortfalls():
-                if found.lack not in {"values", "outcomes"}:
+                if found.lack not in ignored:
                     up, down = self._reach_of_ratio(found, is_of_numerator=number == 0)
                     yield replace(found, up=up, down=down)
 

@@ -33,6 +33,18 @@ def test_a_ratio_lacks_the_events_that_its_numerator_lacks(tmp_path, sent_by_can
         assert_paused(play.read(), "rate", "No event for rate has come from candidate")
 
 
+def test_a_rate_per_event_holds_if_the_candidate_has_fewer_events(tmp_path):
+    errors = metric("error", "mean", "sum", "decrease", event="tool", missing=0)
+    tools = metric(None, "mean", "count", "decrease", event="tool")
+    metrics = {"solved": SOLVED, "errors": errors, "tools": tools, "rate": ratio("errors", "tools")}
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["rate"])
+    for number, (day, unit, variation, rate) in enumerate(better(play, count=600)):
+        play.call(day, unit, variation, rate)
+        if variation == "control" or number % 2:
+            play.send("outcomes", day, unit, variation, event="tool", error=bool(play.rng.random() < 0.1))
+    assert row(play.read(), "rate").verdict != "unfit"
+
+
 def test_a_ratio_lacks_the_prices_that_its_denominator_lacks(tmp_path):
     metrics = {"solved": SOLVED, "cost": COST | {"aggregate": "sum"}, "yield": ratio("solved", "cost", "increase")}
     play = Play(tmp_path, metrics=metrics, primaryMetric="yield", guardrailMetrics=[])
