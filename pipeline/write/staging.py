@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from itertools import chain, count
+from math import ceil
 from typing import Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
@@ -89,7 +90,7 @@ class Staging:
         """By kind of file: numbers for the parts of this checkpoint."""
 
         expected_events = sum(segment.rows for segment in base.segments) + unsaved.rows + unsaved.unread
-        self._write_segment = partial(write_segment, by_hash=expected_events > PART_EVENTS)  # for a close in parts
+        self._write_segment = partial(write_segment, ranges=ceil(expected_events / PART_EVENTS))  # the parts of a close
 
         self._contracts = contracts
         self._uses = dict(base.contracts)

@@ -141,19 +141,21 @@ def hash_ranges(rows: pa.Table, count: int) -> npt.NDArray[np.uint16]:
 
 
 def write_segment(
-    storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0, *, by_hash: bool = False
+    storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0, *, ranges: int = 1
 ) -> SegmentRef | None:
     """Write the events of all pieces, rows of `SEGMENT`, as a durable segment.
 
     Returns None, and writes no file, if there are no rows. `part` distinguishes the segments of one checkpoint. The
     memory it takes is that of the largest piece, or of a batch.
 
-    Events keep their order. With `by_hash`, only those of a unit do: each batch then has one range of unit hashes. That
-    takes 0.3 µs an event, and spares each part of a close reading the events of all other parts, at 0.15 µs each.
+    Events keep their order. With several `ranges`, only those of a unit do: each batch then has one range of unit
+    hashes. That takes 0.3 µs an event, and spares each part of a close reading the events of all other parts, at
+    0.15 µs each. More ranges than parts only make batches small, which slows all readers.
     """
     ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
     name = f"{stamp.segment}-{part}.arrow"
-    groups = map(_divide_by_hash, gathered(pieces, sys.maxsize, _BATCH_BYTES)) if by_hash else _combine(pieces)
+    divided = (_divide_by_hash(group, ranges) for group in gathered(pieces, sys.maxsize, _BATCH_BYTES))
+    groups = divided if ranges > 1 else _combine(pieces)
     written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
     if written is None:
         return None
@@ -204,9 +206,9 @@ def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
     return map(pa.Table.combine_chunks, gathered(pieces, _BATCH_ROWS, _BATCH_BYTES))
 
 
-def _divide_by_hash(group: pa.Table) -> pa.Table:
+def _divide_by_hash(group: pa.Table, most: int) -> pa.Table:
     """Return the rows with a chunk for each range of hashes."""
-    ranges = hash_ranges(group, count_ranges(len(group) / _RANGE_ROWS))
+    ranges = hash_ranges(group, count_ranges(min(most, len(group) / _RANGE_ROWS)))
     rows = group.take(np.argsort(ranges, kind="stable"))
     bounds = accumulate(np.bincount(ranges), initial=0)
     return pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))

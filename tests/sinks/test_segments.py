@@ -66,13 +66,14 @@ def test_a_column_may_have_its_first_value_in_a_later_batch(rare) -> None:
     assert read(storage, segment).slice(39_999).to_pylist() == events({}, rare).to_pylist()
 
 
-def test_a_segment_by_hash_keeps_the_order_of_each_unit(monkeypatch) -> None:
+@pytest.mark.parametrize(("ranges", "batches"), [(1, 1), (2, 2), (3, 4), (100, 8)])
+def test_a_segment_by_hash_keeps_the_order_of_each_unit(monkeypatch, ranges, batches) -> None:
     monkeypatch.setattr("sinks.formats.segments._RANGE_ROWS", 100)
     storage = MemoryStorage()
     rows = events(*({"unit_id": f"u{offset % 50}", "offset": offset} for offset in range(450)))
-    segment = write_segment(storage, [rows[:200], rows[200:400], rows[400:]], stamp(), by_hash=True)
+    segment = write_segment(storage, [rows[:200], rows[200:400], rows[400:]], stamp(), ranges=ranges)
     assert segment is not None
-    assert len(stored(segment, storage.source(segment)).batches) == 8
+    assert len(stored(segment, storage.source(segment)).batches) == batches
     assert read(storage, segment).sort_by("unit_id").to_pylist() == rows.sort_by("unit_id").to_pylist()
 
 

@@ -111,7 +111,7 @@ def test_a_close_in_many_parts_reads_each_event_of_a_segment_by_hash_once(monkey
     storage = MemoryStorage()
     numbers = np.arange(count)
     events = rows("exposure", numbers % 4_000, START + numbers, [], dict.fromkeys(TOPICS.values(), 0))
-    segment = write_segment(storage, [events], stamp(), by_hash=True)
+    segment = write_segment(storage, [events], stamp(), ranges=8)
     assert segment is not None
     source = stored(segment, storage.source(segment))
     read, written = [], []
