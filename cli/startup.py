@@ -28,16 +28,16 @@ def import_command(module: str) -> ModuleType:
     with without_collector():
         imported = import_module(module)
         gc.freeze()
-    atexit.register(_shorten_exit)
+    atexit.register(_shorten_exit, is_duckdb_frozen="duckdb" in sys.modules)
     return imported
 
 
-def _shorten_exit() -> None:
+def _shorten_exit(*, is_duckdb_frozen: bool) -> None:
     """Spare Python the search of all modules for garbage while it exits: up to 0.3 s."""
     gc.disable()
-    if "duckdb" in sys.modules:  # it prints a warning if any of its objects is not freed
+    if is_duckdb_frozen:  # it prints a warning if any of its objects is not freed
         gc.unfreeze()
-    else:
+    elif "duckdb" not in sys.modules:
         gc.freeze()
 
 

@@ -109,6 +109,7 @@ class _Event(BaseModel):
         extra="forbid",
         alias_generator=to_camel,
         json_schema_extra=_RESULT,
+        defer_build=True,  # most commands validate no event
     )
 
     event: Name = Field(description="What happened, as the service names it.")
