@@ -24,15 +24,15 @@ class Forecast:
 
     def ready_at(self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison) -> datetime | None:
         """Return when it will be known that a metric is within its margin."""
-        level = self.budget.deciding(metric.role)
-        last_entry = self._last_entry(metric, seen, comparison, level)
+        needed = self._values_needed(metric, seen, comparison, self.budget.deciding(metric.role))
         values = sum(sample.arm.count for sample in seen.overall if sample.arm)
-        if comparison.has_enough and (self._values_needed(metric, seen, comparison, level) or 0) <= values:
-            last_entry = None  # it does not wait for units
+        waits_for_units = not comparison.has_enough or (needed or 0) > values
+        last_entry = self._last_entry(seen, needed) if waits_for_units else None
 
         end = self.observed.planned_end
         if end and metric.role != "other" and (last_entry is None or last_entry > end):
-            for_final = self._last_entry(metric, seen, comparison, self.budget.deciding(metric.role, is_final=True))
+            final_level = self.budget.deciding(metric.role, is_final=True)
+            for_final = self._last_entry(seen, self._values_needed(metric, seen, comparison, final_level))
             if for_final and for_final <= end:
                 last_entry = end
         return last_entry + timedelta(microseconds=metric.window_us) if last_entry else None
@@ -61,11 +61,8 @@ class Forecast:
     def _units(self) -> Both[int]:
         return self.observed.trials[self.names.candidate].units
 
-    def _last_entry(
-        self, metric: Metric | Ratio, seen: MetricSeen, comparison: Comparison, level: Level
-    ) -> datetime | None:
-        """Return when the last of the units will enter that a metric needs at a level."""
-        needed = self._values_needed(metric, seen, comparison, level)
+    def _last_entry(self, seen: MetricSeen, needed: int | None) -> datetime | None:
+        """Return when the last unit will enter of those that give a metric so many values."""
         known = seen.overall.control.known
         values_per_unit = known * (1 if seen.arrivals is None else seen.arrivals)
         if needed is None or not values_per_unit:

@@ -70,7 +70,8 @@ class _Side:
         yield from self._of_fields()
         yield from self._of_calls()
         yield from self._of_amounts()
-        yield from self._of_parts()
+        if isinstance(self.metric, Ratio):
+            yield from self._of_parts()
 
     def _of_values(self) -> Iterator[Shortfall]:
         """Yield the units without a value. Control's published failures explain as many of its own."""

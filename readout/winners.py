@@ -29,17 +29,18 @@ def choose_winner(assessments: Sequence[Assessment], advice: Mapping[str, Advice
         return dict(advice)
 
     metric = _telling_metric(winners)
-    by_lead = sorted(
-        winners, key=lambda one: sum(_lead(one, other, metric).size < 0 for other in winners if other is not one)
-    )
+    leads = {
+        one.names: {other.names: _lead(one, other, metric) for other in winners if other is not one} for one in winners
+    }
+    by_lead = sorted(winners, key=lambda one: sum(lead.size < 0 for lead in leads[one.names].values()))
     # A winner that was taken out of use is not brought back.
     best = max(by_lead, key=lambda each: each.trial.calls.is_running.candidate)
     others = [each for each in by_lead if each is not best]
     chosen = dict(advice)
-    rivals = [each for each in others if _lead(best, each, metric).size >= 0]
+    rivals = [each for each in others if leads[best.names][each.names].size >= 0]
     if rivals:
         second = rivals[0]
-        is_shown = all(_lead(best, each, metric).is_shown for each in rivals)
+        is_shown = all(leads[best.names][each.names].is_shown for each in rivals)
         lead = best.objection(
             "clear_lead" if is_shown else "unclear_lead", other=second.names.candidate, metric=metric.name
         )

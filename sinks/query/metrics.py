@@ -48,9 +48,7 @@ class Column:
     @property
     def may_report_calls(self) -> bool:
         """Whether each call may have an event that counts, so that one without it is a missing value."""
-        metric = self.metric
-        is_of_every_event = traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
-        return is_of_every_event and not (metric.where or metric.table)
+        return _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
 
     def summaries(self, with_calls: bool) -> dict[str, str]:  # noqa: FBT001 - a template calls it
         """Return the SQL aggregates that a readout needs of a unit's readings, by column.
@@ -114,7 +112,11 @@ def sources_of(
 
 def needs_every_value(metric: Metric) -> bool:
     """Return whether an event that lacks the metric's field may change its value, as a missing term changes a sum."""
-    return metric.reads == "outcome" and traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
+    return metric.reads == "outcome" and _reads_every_value(metric)
+
+
+def _reads_every_value(metric: Metric) -> bool:
+    return traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
 
 
 def aggregated(aggregate: Aggregate, value: str, tiebreak: str) -> str:
