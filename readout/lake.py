@@ -29,9 +29,9 @@ from signals.store import Review, SignalStore
 from sinks.committing.contract_store import Release, releases_of
 from sinks.imports import ImportFindings, import_findings
 from sinks.population.entries import Group
-from sinks.population.entry_query import Progress, no_progress
 from sinks.population.history import History
 from sinks.population.population import PHASE, Population
+from sinks.population.progress import Progress, no_progress
 from sinks.population.traces import worst_traces
 from sinks.population.traffic import ALWAYS
 from sinks.query.session import configure_for_entries

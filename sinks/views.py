@@ -36,7 +36,8 @@ from sinks.formats.tables import TABLES, day_of
 from sinks.population.view import create_comparison_views
 from sinks.query.flag_views import flag_views
 from sinks.query.metrics import names_alone
-from sinks.query.open_events import OpenSegments
+from sinks.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
+from sinks.query.segment_rows import SegmentRows
 from sinks.query.session import configure
 from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
@@ -155,14 +156,7 @@ def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _
     storage = open_storage(place)
     read_lake(storage)
 
-    def attempt() -> _T:
-        snapshot = select_tables(storage, selection)
-        with closing(_open_database(place, snapshot)) as connection, _closed_on_error(connection, place):
-            for table in selection.tables:
-                connection.execute(f"CREATE VIEW {table} AS {_table_query(place, table, snapshot)}")
-            return read(connection)
-
-    return again(attempt)
+    return again(lambda: _ask_tables(place, select_tables(storage, selection), selection.tables, read))
 
 
 def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
@@ -194,7 +188,7 @@ def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     place, text = location_of(lake), " ".join(str(error).replace("^", "").split())
     if "Traceback (most recent call last)" in text and (raised := _RAISED.findall(str(error))):  # reading for DuckDB
         kind, text = raised[-1]
-        for own in (StorageUnavailable, DamagedFile):
+        for own in (StorageUnavailable, DamagedFile, FilesReplaced):
             if kind == own.__name__:
                 return own(text)
     if ("No such file" in text or "No files found" in text) and (name := _LAKE_FILE.search(text)):
@@ -228,6 +222,8 @@ def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
         connection.register_filesystem(BucketFiles(place, snapshot.files))
+    else:
+        connection.execute("SET async_threads = 0")  # to read local files ahead in other threads only adds CPU time
     return connection
 
 
@@ -259,7 +255,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     views = {table: table for table in TABLES} | {"facts": "source.facts"}
 
     connection.execute("CREATE SCHEMA source")
-    _create_segments(connection, storage, snapshot)
+    _create_segments(connection, place, storage, snapshot)
     # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
     # takes 20 s. So these views read no files until all others exist.
     for table, view in views.items():
@@ -288,6 +284,7 @@ def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapsh
             connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
 
     connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
+    connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
 
 
 def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot) -> None:
@@ -345,24 +342,33 @@ def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
     return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def _create_segments(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot) -> None:
-    """Create the view `source.segments` over the files of open events, which are read when it is queried."""
-    rows = connection.from_arrow(OpenSegments(storage, snapshot))
-    if snapshot.flag is not None:
-        rows = rows.filter(f"flag_key = {literal(snapshot.flag)}")
+def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot) -> None:
+    """Create the views over the files of open events, which are read when they are queried."""
+    rows = SegmentRows(storage, snapshot)
+    marked = OpenEvents(rows, partial(_read_decided, place, snapshot)).marked()
+    views = {
+        "segments": connection.from_arrow(rows.all()),
+        "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
+    }
+
     connection.execute("USE source")
-    rows.create_view("segments")
+    for name, view in views.items():
+        (view if snapshot.flag is None else view.filter(f"flag_key = {literal(snapshot.flag)}")).create_view(name)
     connection.execute("USE memory.main")
 
-    # No event before this offset or this time is open, so that a search for decided ones reads no older files.
-    offsets = [first for _, segment in snapshot.segments for first, _ in segment.offsets.values()]
-    if any(segment.has_carried for _, segment in snapshot.segments):
-        offsets.append(0)
-    generation = max((manifest.generation for manifest in snapshot.manifests), default=1)
-    connection.execute(f"SET VARIABLE generation = {generation}")
-    connection.execute(f"SET VARIABLE first_live_offset = {min(offsets, default=2**62)}::BIGINT")
-    first_time = min((segment.min_event_time for _, segment in snapshot.segments), default=0)
-    connection.execute(f"SET VARIABLE first_live_time = make_timestamptz({first_time}::BIGINT)")
+
+def _read_decided(place: str, snapshot: Snapshot) -> pa.Table:
+    return _ask_tables(place, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
+
+
+def _ask_tables(
+    place: str, snapshot: Snapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
+) -> _T:
+    """Return the result of `read` on a connection of its own, which has only these tables."""
+    with closing(_open_database(place, snapshot)) as connection, _closed_on_error(connection, place):
+        for table in tables:
+            connection.execute(f"CREATE VIEW {table} AS {_table_query(place, table, snapshot)}")
+        return read(connection)
 
 
 def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:

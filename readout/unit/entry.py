@@ -50,7 +50,7 @@ class UnitEntry:
 
     @property
     def known_until(self) -> datetime:
-        return to_datetime(int(self.population.horizon.by_partition.take(self._group["partition"][0], mode="clip")))
+        return to_datetime(int(self.population.horizon.of_partitions(self._group["partition"])[0]))
 
     def has(self, mark: str) -> bool:
         return bool(self._group[mark][0])

@@ -16,16 +16,15 @@ WITH exposures AS (
     SELECT
         unit_id, variation, event_time, copy, partition, attributes, segments, model_route, prompt_version,
         retrieval_profile, fallback_used, failed, cancelled,
-        CASE
-            WHEN list_contains({{ other_units | texts }}, assignment_unit) THEN true
-            WHEN len(segments) > 0 THEN
-                list_has_any(segments, {{ contract.exclusions | texts }})
-                OR NOT list_has_all(segments, {{ [contract.eligible_segment] | select | texts }})
-            ELSE false
-        END AS is_excluded
+        (
+            false
+            {% for name in other_units %} OR assignment_unit = {{ name | literal }}{% endfor %}
+            {% for name in contract.exclusions %} OR list_contains(segments, {{ name | literal }}){% endfor %}
+            {% for name in [contract.eligible_segment] | select %} OR len(segments) > 0 AND NOT list_contains(segments, {{ name | literal }}){% endfor %}
+        ) IS TRUE AS is_excluded
     FROM source.records
     WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure' AND dated_at >= {{ since }}
-        AND assignment_unit IS NOT NULL {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}
+        {{ "AND assignment_unit IS NOT NULL" if has_old_events }} {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}
     {% endif %}
     {% if has_old_events %}
     UNION ALL
@@ -72,7 +71,7 @@ SELECT
     hash(owner) AS unit,
     time,
     hash(unit, copy) AS copy,
-    {{ codes.position("variation", variations) }} AS variation,
+    variation_number AS variation,
     CASE WHEN is_excluded THEN 0 {% for until, bits in query.scope_bits %}WHEN time < {{ until }} THEN {{ bits }} {% endfor %}ELSE 0 END::UTINYINT AS scopes,
     {{ codes.is_during(offline) }} AS is_offline,
     fallback_used IS TRUE AS fell_back,

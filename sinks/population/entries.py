@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import duckdb
 import numpy as np
@@ -16,17 +16,20 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from sinks.formats.arrays import Booleans, Coded, Integers
-from sinks.population.entry_query import EntryQuery, EntryReader, Progress, no_progress
+from sinks.population.entry_query import EntryQuery, EntryReader
 from sinks.population.history import History
+from sinks.population.progress import Progress, no_progress
 from sinks.population.threads import map_in_threads
 from sinks.population.traffic import Span
+
+_MANY: Final = 1_000_000  # entries, which take about 200 MB
 
 Percentages = npt.NDArray[np.uint8]
 
 
 @dataclass(frozen=True)
 class Entries:
-    """Columns with one row per entry, ordered by variation and time. `entries.sql` defines them."""
+    """Columns with one row per entry, ordered by variation and time. `entering.py` and `entries.sql` define them."""
 
     query: EntryQuery
     columns: Mapping[str, Any]
@@ -45,7 +48,7 @@ class Entries:
     ) -> Self:
         reader = EntryReader(connection, history, query, progress)
         unordered = _collect(reader.read())
-        pa.system_memory_pool().release_unused()  # also what DuckDB has freed
+        _release(pa.system_memory_pool(), len(unordered["entered_at"]))  # also what DuckDB has freed
 
         variation = Coded(unordered.pop("variation").to_numpy(), reader.variations)
         order, variations = _find_order(variation, unordered["entered_at"].to_numpy())
@@ -149,11 +152,17 @@ def _in_order(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[st
         if isinstance(column, np.ndarray) and len(column) and column.min() == column.max():
             return np.broadcast_to(column[:1].copy(), len(column))  # most incidents never occur
         column = _take(column, order)
-        pa.default_memory_pool().release_unused()
+        _release(pa.default_memory_pool(), len(order))
         return column
 
     names = [*unordered]
     return dict(zip(names, map_in_threads(sort, names, rows=len(order)), strict=True))
+
+
+def _release(pool: pa.MemoryPool, entries: int) -> None:
+    """Return free memory to the system, if there are many entries. To get it back takes time."""
+    if entries > _MANY:
+        pool.release_unused()
 
 
 def _as_array(column: pa.ChunkedArray) -> Any:  # noqa: ANN401 - the type depends on the column

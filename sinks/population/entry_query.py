@@ -1,8 +1,7 @@
-"""Runs the query of entries: reads calls and readings from the lake once, and reduces them slice by slice."""
+"""Reads calls and readings from the lake once, and reduces them to entries slice by slice."""
 
-import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import product
@@ -12,28 +11,22 @@ import duckdb
 import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
+from sinks.population.entering import AT_ENTRY, find_entries
 from sinks.population.history import History
+from sinks.population.progress import Meter, Progress, no_progress
 from sinks.population.routes import reported_routes
 from sinks.population.single_calls import interchangeable_versions
 from sinks.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
 from sinks.population.traffic import Span
-from sinks.query.metrics import MOST_COUNTED, Column, EventName, Source, sources_of
+from sinks.query.metrics import Column, EventName, Source, sources_of
 from sinks.query.repeated import Prepared, repeat
+from sinks.query.session import with_threads
 from sinks.query.templates import render
-
-Progress = Callable[[str, float | None], None]
-"""Takes the name of the current step, and the share of it that is done if that is known."""
+from sinks.query.together import together
 
 _SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
 
-_AT_ENTRY: Final = re.compile(r"partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id")
-"""The columns that an entry takes from its first call."""
-
 _BATCH: Final = 250_000  # rows
-
-
-def no_progress(step: str, share: float | None) -> None:
-    """Report nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,53 +78,53 @@ class EntryReader:
         return [column for source in self._sources for column in source.columns]
 
     def read(self) -> Iterator[pa.Table]:
-        """Yield the rows of `entries.sql`, in at least one table."""
-        history = self.history
-        routes = reported_routes(history.contract, self.query.variations, history.traffic)
-        self.connection.register("reported_routes", routes)
-        with (
-            self._read_events("calls.sql", "Reading exposures") as calls,
-            self._read_events("readings.sql", "Reading outcomes") as readings,
-        ):
-            reduce = partial(self._reduce, calls, readings)
-            with closing(repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count)) as reduced:
-                for number, entries in enumerate(reduced, 1):
-                    self.progress("Measuring units", number / self._slice_count)
-                    yield entries
+        """Yield the entries with their metrics, in at least one table."""
+        for entries in self._from_events():
+            yield entries
 
         if self._cached_count:
-            facts = self._stream(self._render("single_calls.sql", of_facts=True), "Reading facts", self._cached_count)
-            for batch in facts:
+            facts = self._stream(self.connection, self._render("single_calls.sql", of_facts=True))
+            for batch in Meter(self.progress, "Reading facts", self._cached_count).watch(facts):
                 yield pa.Table.from_batches([batch.select(entries.column_names).cast(entries.schema)])
+
+    def _from_events(self) -> Iterator[pa.Table]:
+        scans = [self._render("calls.sql"), self._render("readings.sql")]
+        meter = Meter(self.progress, "Reading events", 2 * self._call_count)  # there is about one outcome per call
+
+        # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores: to hand rows from one
+        # thread to another takes a tenth more CPU time.
+        with with_threads(self.connection, lambda cores: cores - len(scans) + 1) as cores, ExitStack() as stack:
+
+            def scan(query: str, cursor: duckdb.DuckDBPyConnection) -> Slices:
+                return stack.enter_context(sliced(meter.watch(self._stream(cursor, query)), self._slice_count))
+
+            calls, readings = together(self.connection, scan, scans)
+            reduce = partial(self._reduce, calls, readings)
+            reduced = repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count, cores)
+            for number, entries in enumerate(stack.enter_context(closing(reduced)), 1):
+                self.progress("Measuring units", number / self._slice_count)
+                yield entries
 
     def _reduce(self, all_calls: Slices, all_readings: Slices, query: Prepared, number: int) -> pa.Table:
         window = max(self._windows)
         calls = without_copies(all_calls(number), ["time", "variation"], window)
         readings = without_copies(all_readings(number), ["arrival", "checksum"], window)
-        entries = query.run({"calls": calls.append_column("call", pa.arange(0, len(calls))), "readings": readings})
 
-        # To carry these columns through the query would take a tenth more time.
-        for name in filter(_AT_ENTRY.fullmatch, calls.column_names):
-            entries = entries.append_column(name, calls[name].take(entries["entry"]))
-        return entries.drop_columns("entry")
+        entries = find_entries(calls, self._windows, self._routes_and_windows)
+        numbered = entries.append_column("entry", pa.arange(0, len(entries)))
+        metrics = query.run({"calls": calls, "readings": readings, "entries": numbered})
 
-    def _read_events(self, template: str, step: str) -> AbstractContextManager[Slices]:
-        expected = self._call_count  # there is about one outcome per call
-        return sliced(self._stream(self._render(template), step, expected), self._slice_count)
+        entries = entries.drop_columns("variations_met").take(metrics["entry"])
+        both = pa.table([*entries.columns, *metrics.columns], [*entries.column_names, *metrics.column_names])
+        return both.drop_columns("entry")
 
-    def _stream(self, query: str, step: str, expected_rows: int) -> pa.RecordBatchReader:
-        """Return the rows of a query, and report progress while they are read."""
-        self.progress(step, 0)
-        batches = self.connection.sql(query).to_arrow_reader(_BATCH)
+    def _stream(self, connection: duckdb.DuckDBPyConnection, query: str) -> pa.RecordBatchReader:
+        connection.register("reported_routes", self._routes)
+        return connection.sql(query).to_arrow_reader(_BATCH)
 
-        def with_progress() -> Iterator[pa.RecordBatch]:
-            rows = 0
-            for batch in batches:
-                yield batch
-                rows += len(batch)
-                self.progress(step, min(rows / max(expected_rows, 1), 1))
-
-        return pa.RecordBatchReader.from_batches(batches.schema, with_progress())
+    @cached_property
+    def _routes(self) -> pa.Table:
+        return reported_routes(self.history.contract, self.query.variations, self.history.traffic, self.variations)
 
     @cached_property
     def _cached_count(self) -> int:
@@ -147,7 +140,7 @@ class EntryReader:
             return 0
 
         uncached = render("population/uncached.sql", versions=versions, **self._values)
-        self.connection.execute(f"CREATE OR REPLACE TEMP TABLE uncached AS {uncached}")
+        self.connection.execute(f"CREATE OR REPLACE TABLE uncached AS {uncached}")
         return max(int(single_calls) - len(self.connection.table("uncached")), 1)
 
     @property
@@ -177,6 +170,11 @@ class EntryReader:
     def _windows(self) -> list[int]:
         return sorted({self.history.contract.window_us, *(column.metric.window_us for column in self.columns)})
 
+    @cached_property
+    def _routes_and_windows(self) -> list[tuple[int, int]]:
+        """Control's route is asked for in the flag's window alone."""
+        return [(0, self.history.contract.window_us), *product(range(1, len(self.query.variations)), self._windows)]
+
     def _render(self, template: str, *, of_facts: bool = False) -> str:
         return render(f"population/{template}", has_cache=bool(self._cached_count), of_facts=of_facts, **self._values)
 
@@ -191,14 +189,9 @@ class EntryReader:
             "variations": self.variations,
             "sources": self._sources,
             "columns": self.columns,
-            "MOST_COUNTED": MOST_COUNTED,
-            "at_entry": _AT_ENTRY.pattern,
+            "at_entry": AT_ENTRY.pattern,
             "windows": self._windows,
-            # Control's route is asked for in the flag's window alone.
-            "routes_and_windows": [
-                (0, contract.window_us),
-                *product(range(1, len(self.query.variations)), self._windows),
-            ],
+            "routes_and_windows": self._routes_and_windows,
             "offline": self.history.during(["offline"]),
             "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
             "has_old_events": traffic.unit.where(lambda name: name is None).any(),

@@ -34,7 +34,6 @@ _PARTITIONS: Final = """
 """
 
 _DAYS: Final = f"""
-    -- Only whether a day has rows matters, so it does no harm that decided records may still be in a segment.
     WITH delivered AS (
         SELECT event, event_time FROM unit_events
         UNION ALL
@@ -42,7 +41,7 @@ _DAYS: Final = f"""
         UNION ALL
         SELECT event, event_time FROM unjoined WHERE flag_key = $flag_key AND kind = 'outcome'
         UNION ALL
-        SELECT event, event_time FROM source.segments WHERE flag_key = $flag_key AND kind = 'outcome'
+        SELECT event, event_time FROM source.open_events WHERE flag_key = $flag_key AND kind = 'outcome'
     )
     SELECT event, epoch_us(event_time) // {DAY}, count(*) FROM delivered GROUP BY ALL
 """  # noqa: S608 - a number
@@ -98,6 +97,10 @@ class Horizon:
         """Return up to when a metric's rows are complete for units in these partitions."""
         if metric.table or self.by_partition.min() == self.by_partition.max():
             return self.complete_until(metric)
+        return self.of_partitions(partitions)
+
+    def of_partitions(self, partitions: Integers) -> Integers:
+        """Return up to when all events are in the lake for units in these partitions."""
         return self.by_partition.take(partitions, mode="clip")
 
     def complete_until(self, metric: Metric) -> int:

@@ -11,9 +11,10 @@ from contracts.durations import DAY
 from contracts.flag_files import State
 from sinks.population.cohort import Both, Cohort
 from sinks.population.entries import Entries, Group
-from sinks.population.entry_query import EntryQuery, Progress, no_progress
+from sinks.population.entry_query import EntryQuery
 from sinks.population.history import History, Phase
 from sinks.population.horizon import Horizon
+from sinks.population.progress import Progress, no_progress
 from sinks.population.traffic import Span
 
 PHASE: Final = "phase"

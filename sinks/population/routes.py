@@ -20,6 +20,7 @@ Report = tuple[str | None, str | None, str | None]
 _SCHEMA: Final = pa.schema(
     [
         ("report", pa.uint64()),
+        ("variation_number", pa.uint16()),
         ("has_drifted", pa.bool_()),
         # A bit for each compared variation:
         ("answered", pa.int64()),  # whose route an answer with this report is from
@@ -29,8 +30,13 @@ _SCHEMA: Final = pa.schema(
 )
 
 
-def reported_routes(contract: Contract, variations: Sequence[str], traffic: Traffic) -> pa.Table:
-    """Return a row for each variation and report in the traffic. Control is the first of the compared `variations`."""
+def reported_routes(
+    contract: Contract, variations: Sequence[str], traffic: Traffic, numbered: Sequence[str]
+) -> pa.Table:
+    """Return a row for each variation and report in the traffic.
+
+    Control is the first of the compared `variations`. `numbered` has all variations, in the order of their numbers.
+    """
     test = _Test({name: contract.variations[name] for name in variations}, variations[0])
     reports = traffic.variation.paired(traffic.route)
 
@@ -44,6 +50,7 @@ def reported_routes(contract: Contract, variations: Sequence[str], traffic: Traf
         rows.append(
             {
                 "report": int(key),
+                "variation_number": numbered.index(named),
                 "has_drifted": planned is not None and bool(planned.drift(*report)),
                 "answered": bits(name for name in variations if test.has_run(name, named, report)),
                 "tried": bits(name for name in variations if name == named),

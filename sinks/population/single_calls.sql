@@ -1,9 +1,9 @@
--- A row is what entries.sql gives for a unit with one call and at most one outcome, read from its fact.
+-- A row is what entering.py and entries.sql give for a unit with one call and at most one outcome, read from its fact.
 WITH calls AS (
     {% include "population/calls.sql" %}
 )
 SELECT
-    unit, variation, scopes, failed, cancelled, COLUMNS('^({{ at_entry }})$'),
+    scopes, failed, cancelled, COLUMNS('^({{ at_entry }})$'),
     time AS entered_at,
     1 AS calls,
     failed::INTEGER AS unanswered,
@@ -23,7 +23,9 @@ SELECT
     {% for column in columns %}
     , metrics[{{ column.metric.name | literal }}] AS {{ column.name }}
     , 0::FLOAT AS {{ column.name }}_lacking
+    {% if column.may_report_calls %}
     , ({{ column.name }} IS NOT NULL)::UTINYINT AS {{ column.name }}_events
+    {% endif %}
     {% if column.metric.per_call %}
     , ({{ column.name }} IS NOT NULL)::INTEGER AS {{ column.name }}_size
     , if({{ column.name }} IS NULL, NULL, [{{ column.name }}]) AS {{ column.name }}_calls

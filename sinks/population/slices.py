@@ -69,11 +69,11 @@ def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Tabl
 
 
 def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
-    """Return a piece for each slice. A unit's rows are close to each other, which makes the joins a fifth faster."""
-    buckets = (batch["unit"].to_numpy() >> 48).astype(np.uint16)
-    order = np.argsort(buckets, kind="stable")
+    """Return a piece for each slice."""
+    numbers = ((batch["unit"].to_numpy() >> 32) * count >> 32).astype(np.min_scalar_type(count))
+    order = np.argsort(numbers, kind="stable")
     ordered = pc.take(batch, order, boundscheck=False)
-    starts = np.searchsorted(buckets, np.arange(count) * 2**16 // count, sorter=order)
+    starts = np.searchsorted(numbers, np.arange(count, dtype=numbers.dtype), sorter=order)
     return [ordered[start:end] for start, end in pairwise([*starts, len(batch)])]
 
 

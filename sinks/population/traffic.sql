@@ -17,13 +17,11 @@ WITH calls AS (
     {% endif %}
 ),
 slots AS (
-    -- Grouping by a hash takes half the time of comparing texts.
     SELECT
-        time // {{ slot }} AS slot,
-        any_value(COLUMNS(* EXCLUDE (has_segments, time, calls))),
+        time // {{ slot }} AS slot, * EXCLUDE (has_segments, time, calls),
         sum(calls)::BIGINT AS calls, min(time) AS first, max(time) AS last, bool_or(has_segments) AS has_segments
     FROM calls
-    GROUP BY slot, hash(contract_version, variation, assignment_unit, model_route, prompt_version, retrieval_profile, is_incident)
+    GROUP BY ALL
 )
 SELECT *, hash(variation, model_route, prompt_version, retrieval_profile) AS report
 FROM slots

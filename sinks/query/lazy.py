@@ -1,9 +1,12 @@
-"""A relation for DuckDB whose rows are computed in Python, whenever a query needs them."""
+"""Relations for DuckDB whose rows are computed in Python, whenever a query needs them."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.dataset as ds
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,3 +22,24 @@ class Lazy:
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         reader = pa.RecordBatchReader.from_batches(self.schema, iter(self.batches()))
         return reader.__arrow_c_stream__(requested_schema)
+
+
+class Scannable(ds.InMemoryDataset):  # type: ignore[misc]
+    """The same for rows of which only the columns are read that a query needs; `batches` takes their schema.
+
+    It relies on DuckDB's calling `scanner(columns=, filter=).to_reader()` on a data set, also on one of a subclass. A
+    batch is read when the query asks for it. Arrow's own data sets read ahead, however slowly a query takes rows.
+    """
+
+    def __init__(self, schema: pa.Schema, batches: Callable[[pa.Schema], Iterable[pa.RecordBatch]]) -> None:
+        super().__init__(schema.empty_table())
+        self._batches = batches
+
+    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
+        """Return what has a reader of these columns and rows."""
+        schema = pa.schema(map(self.schema.field, columns or self.schema.names))
+        if filter is None:
+            batches = self._batches(schema)
+        else:
+            batches = (batch.filter(filter).select(schema.names) for batch in self._batches(self.schema))
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, batches))

@@ -1,100 +1,104 @@
-"""The segments of a snapshot as one Arrow data set, which DuckDB reads when a query needs open events.
+"""Tells the open events in a snapshot's segments from those that were decided after the segment was written.
 
-It relies on DuckDB's calling `scanner(columns=, filter=).to_reader()` on a data set, also on one of a subclass.
+The decided ones are in the tables. They are looked up once, when a query first needs open events.
 """
 
-from collections.abc import Iterator, Sequence
-from types import SimpleNamespace
+from collections.abc import Callable, Iterator
+from functools import cached_property
 from typing import Final
 
+import duckdb
+import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
-import pyarrow.compute as pc
-import pyarrow.dataset as ds
 
-from contracts.columns import EVENT
-from sinks.committing.manifest import SegmentRef
-from sinks.formats.segments import Batch, stored
-from sinks.query.snapshot import Snapshot, missing_error
-from sinks.storage import Storage, parallel
+from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.query.lazy import Scannable
+from sinks.query.segment_rows import COLUMNS, Segment, SegmentRows
+from sinks.query.snapshot import Snapshot
 
-_COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+DECIDED_TABLES: Final = ("events", "unjoined")
 
-_AT_A_TIME: Final = 16  # files that are fetched from a bucket
+_DECIDED: Final = """
+    -- A row is a block of 64 offsets, with a bit for each whose record is in the tables and may still be in a segment.
+    WITH decided AS (
+        SELECT generation, topic, partition, "offset"
+        FROM events WHERE "offset" >= $first_offset AND event_time >= make_timestamptz($first_time)
+        UNION ALL
+        SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= $first_offset
+    ),
+    blocks AS (
+        SELECT
+            topic, generation, partition, "offset" >> 6 AS block, bit_or(1::UBIGINT << ("offset" & 63)::UBIGINT) AS bits
+        FROM decided
+        GROUP BY ALL
+    )
+    SELECT topic, generation, partition, list(block ORDER BY block) AS blocks, list(bits ORDER BY block) AS bits
+    FROM blocks
+    GROUP BY ALL
+"""
+
+_Log = tuple[str, int, int]
+"""A topic, its generation and a partition."""
+
+_IS_OPEN: Final = pa.field("is_open", pa.bool_())
 
 
-def _as_list(field: pa.Field) -> pa.Field:
-    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs an entry."""
-    kind = field.type
-    return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
+def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot) -> pa.Table:
+    """Return the offsets of decided events, given a connection that has the `DECIDED_TABLES`."""
+    # No event before this offset or this time is open, so that no older files are read.
+    segments = [segment for _, segment in snapshot.segments]
+    offsets = [first for segment in segments for first, _ in segment.offsets.values()]
+    first_offset = 0 if any(segment.has_carried for segment in segments) else min(offsets)
+    first_time = min(segment.min_event_time for segment in segments)
+    return connection.sql(_DECIDED, params={"first_offset": first_offset, "first_time": first_time}).to_arrow_table()
 
 
-_SCHEMA: Final = pa.schema([pa.field("partition", pa.int32()), *map(_as_list, EVENT)])
+class OpenEvents:
+    """The open events of a snapshot. `decided` returns what `read_decided` does."""
 
+    def __init__(self, rows: SegmentRows, decided: Callable[[], pa.Table]) -> None:
+        self._rows = rows
+        self._read_decided = decided
+        self._marks: dict[str, pa.BooleanArray] = {}
 
-class OpenSegments(ds.InMemoryDataset):  # type: ignore[misc]
-    """The rows of a snapshot's segments, with their partition. Some may be of other flags.
-
-    A batch is read when the query asks for it. Arrow's own data sets read ahead, however slowly a query takes rows.
-    """
-
-    def __init__(self, storage: Storage, snapshot: Snapshot) -> None:
-        super().__init__(_SCHEMA.empty_table())
-        self._storage = storage
-        self._segments = snapshot.segments
-        self._extracts = _extract_flag(storage, snapshot)
-
-    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
-        """Return what has a reader of these columns and rows."""
-        schema = pa.schema(map(_SCHEMA.field, columns or _SCHEMA.names))
-        if filter is None:
-            batches = self._read(schema)
-        else:
-            batches = (batch.filter(filter).select(schema.names) for batch in self._read(_SCHEMA))
-        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, batches))
+    def marked(self) -> Scannable:
+        """Return the rows of the segments with the column `is_open`."""
+        return Scannable(COLUMNS.append(_IS_OPEN), self._read)
 
     def _read(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        names = [name for name in schema.names if name != "partition"] or ["offset"]
-        for partition, read in self._batches():
-            rows = read(names)
-            rows = rows.append_column("partition", pa.repeat(pa.scalar(partition, pa.int32()), len(rows)))
-            yield pa.RecordBatch.from_arrays([rows[field.name].view(field.type) for field in schema], schema=schema)
+        for segment in self._rows.segments():
+            if segment.file.name not in self._marks:
+                self._marks[segment.file.name] = pa.array(np.concatenate([*self._find_open(segment)]))
+            is_open = self._marks[segment.file.name]
 
-    def _batches(self) -> Iterator[tuple[int, Batch]]:
-        for first in range(0, len(self._segments), _AT_A_TIME):
-            some = self._segments[first : first + _AT_A_TIME]
-            places = parallel(self._place, (segment for _, segment in some))
-            for (manifest, segment), place in zip(some, places, strict=True):
-                yield from ((manifest.partition, read) for read in stored(segment, place).batches)
+            for rows in segment.read([name for name in schema.names if name != _IS_OPEN.name]):
+                yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(schema.names)
+                is_open = is_open[len(rows) :]
 
-    def _place(self, segment: SegmentRef) -> str | pa.BufferReader:
-        extract = self._extracts.get(segment.name)
-        return self._storage.source(segment) if extract is None else pa.BufferReader(extract)
+    def _find_open(self, segment: Segment) -> Iterator[Booleans]:
+        origins = ["generation", "record_partition"] if segment.file.has_carried else []
+        for rows in segment.read(["offset", "topic", *origins]):
+            offsets = rows["offset"].to_numpy()
+            logs = Coded.of(rows["topic"]).paired(*(Coded.of(rows[name]) for name in origins))
 
+            is_open = np.ones(len(rows), bool)
+            for code, named in enumerate(logs.values):
+                log = named if origins else (named, segment.generation, segment.partition)
+                own = np.flatnonzero(logs.codes == code)
+                is_open[own] = ~self._is_decided(log, offsets[own])
+            yield is_open
 
-def _extract_flag(storage: Storage, snapshot: Snapshot) -> dict[str, pa.Buffer | None]:
-    """Return by name what `_extract` gives for the segments that the snapshot's flag shares with other flags."""
-    if snapshot.flag is None:
-        return {}
-    shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1]
-    try:
-        paths = parallel(storage.source, shared)
-    except FileNotFoundError:
-        raise missing_error(storage, [segment.name for segment in shared]) from None
-    return {segment.name: _extract(segment, path, snapshot.flag) for segment, path in zip(shared, paths, strict=True)}
+    def _is_decided(self, log: _Log, offsets: Integers) -> Booleans:
+        blocks, bits = self._decided.get(log, (np.zeros(0, np.int64), np.zeros(0, np.uint64)))
+        near = slice(*np.searchsorted(blocks, [offsets.min() >> 6, (offsets.max() >> 6) + 1]))
+        places = np.flatnonzero(np.unpackbits(bits[near].view(np.uint8), bitorder="little"))
+        return np.isin(offsets, (blocks[near][places >> 6] << 6) | (places & 63))
 
-
-def _extract(segment: SegmentRef, path: str, flag: str) -> pa.Buffer | None:
-    """Return a flag's rows of a segment as a file in memory, or None if they are over a quarter of it.
-
-    Every query would otherwise decompress the events of all flags again.
-    """
-    batches = stored(segment, path).batches
-    masks = [pc.is_in(read(["flag_key"])["flag_key"], pa.array([flag])) for read in batches]
-    if 4 * sum(mask.true_count for mask in masks) > segment.rows:
-        return None
-
-    pieces = [read(EVENT.names).filter(mask) for read, mask in zip(batches, masks, strict=True) if mask.true_count]
-    buffer = pa.BufferOutputStream()
-    with pa.ipc.new_file(buffer, EVENT, options=_COMPRESSED) as file:
-        file.write_table(pa.Table.from_batches(pieces, EVENT).unify_dictionaries().combine_chunks())
-    return buffer.getvalue()
+    @cached_property
+    def _decided(self) -> dict[_Log, tuple[Integers, npt.NDArray[np.uint64]]]:
+        """The blocks of offsets and their bits."""
+        rows = self._read_decided()
+        logs = zip(*rows.select(["topic", "generation", "partition"]).to_pydict().values(), strict=True)
+        blocks, bits = ([each.values.to_numpy() for each in rows[name]] for name in ("blocks", "bits"))
+        return dict(zip(logs, zip(blocks, bits, strict=True), strict=True))

@@ -3,9 +3,9 @@
 Each run has one thread, and each thread plans the query once. For 200,000 rows, either saves a seventh of the CPU time.
 """
 
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import cache, partial
 from threading import get_ident
 from typing import Final
@@ -14,6 +14,7 @@ import duckdb
 import pyarrow as pa
 
 from sinks.query.lazy import Lazy
+from sinks.query.session import with_threads
 
 Tables = Mapping[str, pa.Table]
 """By the names that a query has for them."""
@@ -51,21 +52,14 @@ class Prepared:
 
 
 def repeat(
-    connection: duckdb.DuckDBPyConnection, query: str, step: Callable[[Prepared, int], pa.Table], count: int
+    connection: duckdb.DuckDBPyConnection,
+    query: str,
+    step: Callable[[Prepared, int], pa.Table],
+    count: int,
+    threads: int,
 ) -> Generator[pa.Table, None, None]:
-    """Yield the result of a step for each number below `count`, in order. The steps run in threads."""
-    with _single_threaded(connection) as threads, ExitStack() as cursors:
+    """Yield the result of a step for each number below `count`, in order. Up to `threads` steps run at a time."""
+    with with_threads(connection, lambda _: 1), ExitStack() as cursors:
         prepared_for = cache(lambda _thread: Prepared(cursors.enter_context(connection.cursor()), query))
         with ThreadPoolExecutor(min(threads, _MOST_THREADS)) as pool:
             yield from pool.map(lambda number: step(prepared_for(get_ident()), number), range(count))
-
-
-@contextmanager
-def _single_threaded(connection: duckdb.DuckDBPyConnection) -> Iterator[int]:
-    """Run each query of the database in the thread that sends it; yield how many threads the database had."""
-    [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
-    connection.execute("SET threads = 1")
-    try:
-        yield threads
-    finally:
-        connection.execute(f"SET threads = {threads}")

@@ -1,8 +1,17 @@
 """The settings of DuckDB connections."""
 
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
 
 import duckdb
+
+_KEYLESS: Final = """
+    SELECT 1 FROM events WHERE checksum IS NULL
+    UNION ALL SELECT 1 FROM source.unjoined_records WHERE checksum IS NULL
+    UNION ALL SELECT 1 FROM source.segments WHERE checksum IS NULL
+    LIMIT 1
+"""
 
 
 def configure(connection: duckdb.DuckDBPyConnection) -> None:
@@ -23,9 +32,17 @@ def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
         -- DuckDB cannot estimate Arrow data, and would build hash tables from the larger side of a join. It would also
         -- share scans of the same files, which then read the columns of all.
         SET disabled_optimizers = 'build_side_probe_side,join_order,common_subplan';
-
-        -- Each query of source.records would work these out again.
-        SET VARIABLE has_keyless = EXISTS (FROM events WHERE checksum IS NULL);
-        CREATE TEMP TABLE IF NOT EXISTS decided_once AS FROM source.decided;
-        CREATE OR REPLACE VIEW source.decided AS FROM decided_once;
     """)
+    if not connection.sql(_KEYLESS).fetchall():
+        connection.execute("CREATE OR REPLACE MACRO source.may_lack_keys() AS false")
+
+
+@contextmanager
+def with_threads(connection: duckdb.DuckDBPyConnection, rule: Callable[[int], int]) -> Iterator[int]:
+    """Change the threads of the database by a rule, and yield how many it had. One is whichever sends a query."""
+    [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
+    connection.execute(f"SET threads = {max(rule(threads), 1)}")
+    try:
+        yield threads
+    finally:
+        connection.execute(f"SET threads = {threads}")

@@ -47,6 +47,10 @@ class Snapshot:
     """The number of records, of all flags, by which the manifests' totals differ from the rows of their files."""
 
     @property
+    def generation(self) -> int:
+        return max((manifest.generation for manifest in self.manifests), default=1)
+
+    @property
     def versions_by_flag(self) -> dict[str, list[Contract]]:
         flags: dict[str, list[Contract]] = {}
         for contract in self.contracts:

@@ -1,7 +1,10 @@
 -- The relations that analysts see, and in the schema `source` those that they are made of. They are created at each
 -- connection. view_tables.py fills the tables, from manifests and contracts; views.py creates the views over the lake's
--- files: source.facts, events, unjoined, refused, unit_events, and source.segments, whose rows are records in files of
--- open events.
+-- files: source.facts, events, unjoined, refused, unit_events, and source.segments.
+--
+-- A row of source.segments is a record in a file of open events, and source.open_events has those that are not decided
+-- yet. Maps are lists of entries there, which is faster by far. `partition` is the one that will decide the event; one
+-- of an earlier generation may have been read in another, its `record_partition`.
 
 -- A row is a partition, as its newest manifest has it.
 CREATE TABLE manifests (
@@ -63,37 +66,7 @@ LEFT JOIN source.contracts USING (contract_version);
 CREATE MACRO source.value_of(entries, name) AS
 entries[list_position(list_transform(entries, lambda entry: entry.key), name)].value;
 
--- A row is a block of 64 offsets, with a bit for each whose record is in the tables and may still be in a segment. A
--- join with blocks stays in the processor's cache.
-CREATE VIEW source.decided AS
-WITH decided AS (
-    SELECT generation, topic, partition, "offset"
-    FROM events WHERE "offset" >= getvariable('first_live_offset') AND event_time >= getvariable('first_live_time')
-    UNION ALL
-    SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= getvariable('first_live_offset')
-)
-SELECT
-    hash(generation, topic, partition) AS log, "offset" >> 6 AS block, bit_or(1::UBIGINT << ("offset" & 63)::UBIGINT) AS bits
-FROM decided
-GROUP BY ALL;
-
--- A row is a record that was read and is not decided yet. Segments also hold records that were decided after they were
--- written; those are in the tables. Maps are lists of entries here, which is faster by far. `partition` is the one that
--- will decide the event; one of an earlier generation may have been read in another, its `record_partition`.
-CREATE VIEW source.open_events AS
-WITH positioned AS (
-    SELECT
-        * EXCLUDE (origin_generation, origin_partition),
-        coalesce(origin_generation, getvariable('generation')) AS generation,
-        coalesce(origin_partition, partition) AS record_partition
-    FROM source.segments
-)
-SELECT positioned.*
-FROM positioned
-LEFT JOIN source.decided ON block = "offset" >> 6 AND log = hash(generation::INTEGER, topic, record_partition)
-WHERE coalesce(bits >> ("offset" & 63)::UBIGINT & 1, 0) = 0;
-
--- A row is the same, as people read it.
+-- A row is a record that was read and is not decided yet.
 CREATE VIEW open_events AS
 SELECT * EXCLUDE (record_partition) REPLACE (
     record_partition AS partition, map_from_entries(attributes) AS attributes, map_from_entries("values") AS "values"
@@ -118,14 +91,17 @@ SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") A
 FROM unjoined
 WHERE reason <> 'duplicate' AND kind IS NOT NULL;
 
+-- Formats 1 and 2 stored no duplicate key. session.py replaces this for a lake without their events.
+CREATE MACRO source.may_lack_keys() AS true;
+
 -- A row is a valid event that names a flag, however late it came. Rows of a unit with the same `copy` are one event.
 -- Retention deletes rows by `dated_at`.
 CREATE VIEW source.records AS
 WITH keyless AS (
-    -- Formats 1 and 2 stored no duplicate key, so a later copy of such a row is recognised by its content.
+    -- A later copy of a row without a duplicate key is recognised by its content.
     SELECT flag_key, unit_id, kind, event, variation, event_time
     FROM events
-    WHERE checksum IS NULL AND getvariable('has_keyless') IS NOT FALSE
+    WHERE checksum IS NULL AND source.may_lack_keys()
 ),
 without_fact AS (
     FROM source.open_events
@@ -136,7 +112,7 @@ every_record AS (
     -- The join has removed the copies among these.
     SELECT
         * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"),
-        window_start AS dated_at, if(getvariable('has_keyless') IS NOT FALSE, hash(kind, "offset"), 0) AS keyless_copy
+        window_start AS dated_at, hash(kind, "offset") AS keyless_copy
     FROM events
     UNION ALL BY NAME
     SELECT *, event_time AS dated_at, if(checksum IS NULL, hash(kind, event_time, event, guardrail, variation, "values"), 0) AS keyless_copy
@@ -150,8 +126,8 @@ SELECT
     window_start, dated_at,
     CASE
         WHEN event_id IS NOT NULL THEN hash(kind, event_id)
-        WHEN checksum IS NOT NULL THEN hash(kind, event_time, checksum)
-        ELSE keyless_copy
+        WHEN checksum IS NULL AND source.may_lack_keys() THEN keyless_copy
+        ELSE hash(kind, event_time, checksum)
     END AS copy
 FROM every_record;
 

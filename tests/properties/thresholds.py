@@ -10,6 +10,7 @@ from pipeline.write import staging
 from sinks.committing import archives
 from sinks.formats import file_index, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
+from sinks.query import segment_rows
 
 SMALL = (
     (fast_reader, "_MOST_VALUES", (1, 2)),
@@ -20,9 +21,10 @@ SMALL = (
     (segments, "_BATCH_ROWS", (1, 2, 5)),
     (segments, "_BATCH_BYTES", (1, 2_000)),
     (segments, "_RANGE_ROWS", (1, 3)),
+    (segment_rows, "_ROWS", (1, 4)),
     (staging, "_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
     (staging, "_CHUNK_ROWS", (1, 3)),
-    (staging, "PART_EVENTS", (0, 5)),
+    (staging, "PART_EVENTS", (1, 5)),
     (parts, "PART_EVENTS", (3, 20)),
     (parts, "_MANY", (0, 1, 1_000)),
     (close, "_PIECE_BYTES", (1, 2_000)),

@@ -1,6 +1,7 @@
 """Slices have whole units and each event once, and one prepared query reads each of them."""
 
 from contextlib import closing
+from threading import Barrier, Event
 
 import duckdb
 import numpy as np
@@ -9,6 +10,7 @@ import pytest
 
 from sinks.population.slices import sliced, without_copies
 from sinks.query.repeated import repeat
+from sinks.query.together import together
 
 THREADS = "SELECT current_setting('threads')"
 
@@ -49,7 +51,7 @@ def test_a_repeated_query_reads_the_rows_of_each_run():
         return query.run({"numbers": pa.table({"value": pa.arange(0, number)})})
 
     with duckdb.connect(config={"threads": 3}) as connection:
-        results = repeat(connection, "SELECT count(*) AS pairs FROM numbers, numbers AS others", step, 20)
+        results = repeat(connection, "SELECT count(*) AS pairs FROM numbers, numbers AS others", step, 20, 3)
         assert [table["pairs"][0].as_py() for table in results] == [number**2 for number in range(20)]
         assert connection.sql(THREADS).fetchall() == [(3,)]
 
@@ -59,6 +61,31 @@ def test_a_failed_step_leaves_the_database_its_threads():
         raise OSError("the disk is full")
 
     with duckdb.connect(config={"threads": 3}) as connection:
-        with pytest.raises(OSError, match="full"), closing(repeat(connection, "SELECT 1", step, 5)) as results:
+        with pytest.raises(OSError, match="full"), closing(repeat(connection, "SELECT 1", step, 5, 3)) as results:
             next(results)
         assert connection.sql(THREADS).fetchall() == [(3,)]
+
+
+def test_queries_that_run_together_give_their_results_in_order():
+    both_run = Barrier(2, timeout=30)
+
+    def run(query, cursor):
+        both_run.wait()
+        return cursor.sql(query).fetchall()
+
+    with duckdb.connect() as connection:
+        assert together(connection, run, ["SELECT count(*) FROM range(1000000)", "SELECT 2"]) == [[(10**6,)], [(2,)]]
+
+
+def test_a_failed_query_interrupts_the_other():
+    has_rows = Event()
+
+    def run(query, cursor):
+        if not query:
+            has_rows.wait(30)
+            raise OSError("the disk is full")
+        for _ in cursor.sql(query).to_arrow_reader(1_000):
+            has_rows.set()
+
+    with duckdb.connect() as connection, pytest.raises(OSError, match="full"):
+        together(connection, run, ["FROM range(1::BIGINT << 60)", ""])

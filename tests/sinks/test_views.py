@@ -19,7 +19,7 @@ from sinks.committing.manifest import FileRef
 from sinks.formats.tables import TABLES, stage_table
 from sinks.maintenance.rewriting import after_removal
 from sinks.query.flag_views import view_name
-from sinks.query.open_events import OpenSegments
+from sinks.query.segment_rows import SegmentRows
 from sinks.query.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from sinks.views import connect, reading
@@ -562,7 +562,7 @@ def test_each_segment_is_read_with_its_own_dictionaries(lake: _Lake) -> None:
 
 def test_segments_apply_a_filter_on_a_column_that_is_not_selected(lake: _Lake) -> None:
     lake.commit(segments=(segment_of(lake.storage, events(opened(5), opened(6)), stamp()),))
-    segments = OpenSegments(lake.storage, take_snapshot(lake.storage))
+    segments = SegmentRows(lake.storage, take_snapshot(lake.storage)).all()
     rows = segments.scanner(columns=["partition"], filter=pc.field("offset") == 6).to_reader().read_all()
     assert rows.to_pylist() == [{"partition": 3}]
 
