@@ -97,11 +97,11 @@ def stored(file: StoredFile, place: str | pa.BufferReader) -> Source:
     rows = version_1.ParquetRows(place, schema) if version_1.wrote(file.name) else _ArrowRows(place)
 
     def read(number: int, columns: Sequence[str]) -> pa.RecordBatch:
-        found = rows.read(number, [name for name in columns if name in rows.names])
-        if found.num_columns == len(columns):
+        present = [name for name in columns if name in rows.names]
+        found = rows.read(number, present or ["flag_key"])  # any column gives the number of rows
+        if len(present) == len(columns):
             return found
-        some = {name: pa.nulls(len(found), schema.field(name).type) for name in columns if name not in rows.names}
-        arrays = [some[name] if name in some else found[name] for name in columns]
+        arrays = [found[name] if name in present else pa.nulls(len(found), schema.field(name).type) for name in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema([schema.field(name) for name in columns]))
 
     return Source([partial(read, number) for number in range(rows.batches)], file.rows, since)
