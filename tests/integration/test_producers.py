@@ -52,7 +52,9 @@ class Read:
 def read(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Read:
     broker: str | ApacheKafka = request.getfixturevalue(request.param)
     bootstrap = broker if isinstance(broker, str) else broker.bootstrap
-    deployment = Deployment.make(bootstrap, tmp_path_factory.mktemp("producers") / "home", partitions=PARTITIONS)
+    home = tmp_path_factory.mktemp("producers") / "home"
+    # The records are old, so a close before the end could find the copies of misplaced ones late.
+    deployment = Deployment.make(bootstrap, home, partitions=PARTITIONS, close_interval="1h")
     if isinstance(broker, ApacheKafka):
         _limit(deployment, deployment.topic("guardrail") + DLQ_SUFFIX, SMALL)
     for codec in CODECS:
