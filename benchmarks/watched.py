@@ -32,7 +32,7 @@ STAGES: Final = {
     "placement": ("pipeline.partition", "unit_hashes"),
     "segments, and reading of what is merged": ("pipeline.write.staging", "write_segment"),
     "close": ("pipeline.write.staging", "close"),
-    "tables: Parquet": ("pipeline.write.staging", "stage_table"),
+    "tables: Parquet": ("sinks.formats.table_writer", "stage_table"),
     "residue": ("pipeline.write.staging", "write_residue"),
 }
 """The functions whose CPU time is measured, without that of stages inside them."""

@@ -37,7 +37,7 @@ _PIECES: Final = 24
 """The share of the memory that a piece of a table takes; with what is made of it, five times as much."""
 
 _PIECE_BYTES: Final = 16 * 2**20
-"""The most that a piece takes. Each becomes a file for each of its days, which costs 4 ms."""
+"""The most that a piece takes."""
 
 _MANY_EVENTS: Final = 300_000
 """From which a close may need more memory than reading does."""

@@ -32,7 +32,8 @@ from sinks.formats.arrays import Coded, table_of, times
 from sinks.formats.parquet import Stamp, gathered
 from sinks.formats.positions import as_ranges
 from sinks.formats.segments import RESIDUE, SEGMENT, Source, hashed, in_memory, stored, write_residue, write_segment
-from sinks.formats.tables import REFUSED, UNIT_EVENTS, stage_table
+from sinks.formats.table_writer import TableWriter
+from sinks.formats.tables import REFUSED, UNIT_EVENTS
 from sinks.maintenance.rewriting import after_removal, fates_of
 from sinks.storage import Storage, StoredFile, parallel
 
@@ -56,6 +57,10 @@ since that takes 0.7 µs per event.
 _CHUNK_ROWS: Final = 8_000
 _CHUNK_BYTES: Final = 4 * 2**20
 """Up to which batches in memory are combined, since reading one has a fixed cost."""
+
+_WAITING_BYTES: Final = 24 * 2**20
+_WAITING_SHARE: Final = 0.04
+"""The most that rows take while they wait for others of their day, and their share of a close's memory."""
 
 
 class Staging:
@@ -124,7 +129,9 @@ class Staging:
         )
 
         self._residue = []  # `_write` adds the windows that close now, and the last line the older ones
-        closed = close(given, self._write, memory)
+        tables = TableWriter(self._storage, self._stamp, min(round(memory * _WAITING_SHARE), _WAITING_BYTES))
+        closed = close(given, partial(self._write, tables), memory)
+        self._files += tables.finish()
         self._horizons = dict(closed.horizons)
         self.dead_letters = closed.dead_letters
         self._close = Close(
@@ -143,9 +150,11 @@ class Staging:
         """Write the records that no close decides: those that were refused, and events that name their unit alone."""
         place = {"generation": self._base.generation, "partition": self._base.partition}
         refused = [each._asdict() | place for each in self._unsaved.refused]
-        self._write("refused", pa.Table.from_pylist(refused, schema=REFUSED))
+        tables = TableWriter(self._storage, self._stamp, waiting=0)
+        self._write(tables, "refused", pa.Table.from_pylist(refused, schema=REFUSED))
         for events in _as_tables(self._unsaved.unit_events):
-            self._write("unit_events", table_of(events, place, UNIT_EVENTS))
+            self._write(tables, "unit_events", table_of(events, place, UNIT_EVENTS))
+        self._files += tables.finish()
 
     def manifest(self, now: int) -> Manifest:
         """Return the manifest that names all that was written, created at `now` (µs)."""
@@ -220,9 +229,9 @@ class Staging:
             offsets[topic] = (earliest, last)
         self._uses[version] = ContractUse(flag_key=contract.flag_key, offsets=offsets)
 
-    def _write(self, table: str, rows: pa.Table) -> None:
+    def _write(self, tables: TableWriter, table: str, rows: pa.Table) -> None:
         """Write rows of a table, and count them."""
-        self._files += stage_table(self._storage, table, rows, self._stamp, next(self._parts[table]))
+        tables.add(table, rows)
         self._totals.update(fates_of(table, rows))
         if table == "facts":
             windows = hashed(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)

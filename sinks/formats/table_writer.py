@@ -1,0 +1,58 @@
+"""Writes the rows of a checkpoint as few table files.
+
+A close decides events piece by piece, and a piece has rows of many days, of some only a few. Each file takes 4 ms to
+write and as much in every readout, so rows wait for others of their day.
+"""
+
+from collections import Counter, defaultdict
+from typing import TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import DAY
+from sinks.committing.manifest import FileRef
+from sinks.formats.arrays import times
+from sinks.formats.parquet import Stamp
+from sinks.formats.tables import ORDERS, stage_table
+from sinks.storage import Storage
+
+_Directory: TypeAlias = tuple[str, int]
+"""A table, and a day since 1970."""
+
+
+class TableWriter:
+    """Takes rows of any table. Up to `waiting` bytes of them are written only by `finish`."""
+
+    def __init__(self, storage: Storage, stamp: Stamp, waiting: int) -> None:
+        self._storage = storage
+        self._stamp = stamp
+        self._waiting = waiting
+        self._pieces = defaultdict[_Directory, list[pa.Table]](list)
+        self._sizes = Counter[_Directory]()
+        self._parts = Counter[_Directory]()
+        self._files: list[FileRef] = []
+
+    def add(self, table: str, rows: pa.Table) -> None:
+        days = times(rows[ORDERS[table].day]) // DAY
+        for day in pa.array(days).unique().to_pylist():
+            is_of_day = days == day
+            piece = rows if is_of_day.all() else rows.take(np.flatnonzero(is_of_day))  # a slice would keep all rows
+            self._pieces[table, day].append(piece)
+            self._sizes[table, day] += piece.nbytes
+
+        while self._sizes.total() > self._waiting:
+            [(largest, _)] = self._sizes.most_common(1)
+            self._write(largest)
+
+    def finish(self) -> list[FileRef]:
+        """Write the rows that wait, and return all staged files."""
+        for directory in sorted(self._pieces):
+            self._write(directory)
+        return self._files
+
+    def _write(self, directory: _Directory) -> None:
+        del self._sizes[directory]
+        rows = pa.concat_tables(self._pieces.pop(directory)).unify_dictionaries()
+        self._files += stage_table(self._storage, directory[0], rows, self._stamp, self._parts[directory])
+        self._parts[directory] += 1
