@@ -9,21 +9,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import zip_longest
-from typing import Final, NamedTuple, assert_never
+from typing import Final, NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.aggregates import Aggregate
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
+from sinks.formats.aggregating import Numbers, aggregate_by
 from sinks.formats.arrays import Coded, Integers, entries, is_shared, meet, offsets, times
 
 OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The columns that metrics need of outcomes."""
-
-Numbers = npt.NDArray[np.float64]
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,39 +210,12 @@ def _with_counter(fields: _Fields, outcomes: int) -> _Fields:
 def _reduce(metric: Coded, slot: Integers, value: Numbers) -> Numbers:
     """Return the value of each slot, given its metric, and the slot and value of each reading."""
     result = np.zeros(len(metric.codes))
+    sizes = np.bincount(slot, minlength=len(result))
     for aggregate in {declared.aggregate for declared in metric.values}:
         has_aggregate = metric.where(lambda metric, wanted=aggregate: metric.aggregate == wanted)
         chosen = np.flatnonzero(has_aggregate[slot])
         if len(chosen):
-            _aggregate(aggregate, slot[chosen], value[chosen], result)
+            np.copyto(result, aggregate_by(aggregate, slot[chosen], value[chosen], sizes), where=has_aggregate)
 
     is_proportion = metric.where(lambda metric: metric.kind == "proportion")
     return np.where(is_proportion, np.clip(result, 0, 1), result)  # a thumbs-down of -1 counts as 0
-
-
-def _aggregate(aggregate: Aggregate, slot: Integers, value: Numbers, result: Numbers) -> None:
-    """Write the aggregate of each slot's values, which are sorted by event time, to `result`."""
-    if aggregate in {"any", "all"}:
-        value = (value > 0).astype(float)
-
-    match aggregate:
-        case "first":
-            result[slot[::-1]] = value[::-1]  # of several assignments to a slot, NumPy keeps the last
-        case "last":
-            result[slot] = value
-        case "count":
-            result[slot] = np.bincount(slot)[slot]
-        case "sum":
-            result[slot] = np.bincount(slot, value)[slot]
-        case "mean":
-            result[slot] = np.bincount(slot, value)[slot] / np.bincount(slot)[slot]
-        case "happened":
-            result[slot] = 1
-        case "max" | "any":
-            result[slot] = -np.inf
-            np.maximum.at(result, slot, value)
-        case "min" | "all":
-            result[slot] = np.inf
-            np.minimum.at(result, slot, value)
-        case _:
-            assert_never(aggregate)

@@ -1,8 +1,8 @@
 {# Expressions that turn texts and times into small numbers. #}
 
-{# The position of a text among some names; one after the last for any other text. #}
+{# The position of a text among some names; one after the last for any other text, and -1 for NULL. #}
 {% macro position(text, names) -%}
-CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.index0 }} {% endfor %}WHEN {{ text }} IS NOT NULL THEN {{ names | length }} END::USMALLINT
+CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.index0 }} {% endfor %}WHEN {{ text }} IS NOT NULL THEN {{ names | length }} ELSE -1 END::SMALLINT
 {%- endmacro %}
 
 {# Whether `time` is in one of some spans. #}

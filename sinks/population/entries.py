@@ -29,7 +29,7 @@ Percentages = npt.NDArray[np.uint8]
 
 @dataclass(frozen=True)
 class Entries:
-    """Columns with one row per entry, ordered by variation and time. `entering.py` and `entries.sql` define them."""
+    """Columns with one row per entry, ordered by variation and time. `entering.py` and `measuring.py` define them."""
 
     query: EntryQuery
     columns: Mapping[str, Any]
@@ -106,7 +106,7 @@ class Group:
         return is_member
 
     def summary(self, metric: str, part: str = "") -> Any:  # noqa: ANN401 - the type depends on the column
-        """Return a column of `Column.summaries`, such as the part `_size`; None if the metric has no such column."""
+        """Return a metric's value, or another of its parts, such as `_size`; None if the metric has no such part."""
         column = self.entries.metric_columns[metric] + part
         return self[column] if column in self.entries.columns else None
 

@@ -1,25 +1,29 @@
 """Reads calls and readings from the lake once, and reduces them to entries slice by slice."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from itertools import product
 from typing import Final
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
-from sinks.population.entering import AT_ENTRY, find_entries
+from sinks.population.aftermaths import Aftermaths
+from sinks.population.entering import AT_ENTRY, Entering, count_members, describe_calls
 from sinks.population.history import History
+from sinks.population.measuring import measure
+from sinks.population.pairs import number_units
 from sinks.population.progress import Meter, Progress, no_progress
 from sinks.population.routes import reported_routes
 from sinks.population.single_calls import interchangeable_versions
 from sinks.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
 from sinks.population.traffic import Span
 from sinks.query.metrics import Column, EventName, Source, sources_of
-from sinks.query.repeated import Prepared, repeat
 from sinks.query.session import with_threads
 from sinks.query.templates import render
 from sinks.query.together import together
@@ -27,6 +31,9 @@ from sinks.query.together import together
 _SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
 
 _BATCH: Final = 250_000  # rows
+_MOST_THREADS: Final = 4  # each holds the arrays of one slice
+
+_SPANS: Final = pa.list_(pa.list_(pa.int64()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,24 +106,32 @@ class EntryReader:
                 return stack.enter_context(sliced(meter.watch(self._stream(cursor, query)), self._slice_count))
 
             calls, readings = together(self.connection, scan, scans)
-            reduce = partial(self._reduce, calls, readings)
-            reduced = repeat(self.connection, self._render("entries.sql"), reduce, self._slice_count, cores)
-            for number, entries in enumerate(stack.enter_context(closing(reduced)), 1):
+            pool = ThreadPoolExecutor(min(cores, _MOST_THREADS))
+            stack.callback(pool.shutdown, cancel_futures=True)
+            reduced = pool.map(lambda number: self._reduce(calls(number), readings(number)), range(self._slice_count))
+            for number, entries in enumerate(reduced, 1):
                 self.progress("Measuring units", number / self._slice_count)
                 yield entries
 
-    def _reduce(self, all_calls: Slices, all_readings: Slices, query: Prepared, number: int) -> pa.Table:
+    def _reduce(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
+        """Return the entries of some units, given all their rows."""
         window = max(self._windows)
-        calls = without_copies(all_calls(number), ["time", "variation"], window)
-        readings = without_copies(all_readings(number), ["arrival", "checksum"], window)
+        calls, readings = number_units(
+            without_copies(all_calls, ["time", "variation"], window),
+            without_copies(all_readings, ["arrival", "checksum"], window),
+        )
+        aftermaths = Aftermaths.of(calls)
+        calls, readings = calls.without(calls["is_offline"]), readings.without(aftermaths.contain(readings))
 
-        entries = find_entries(calls, self._windows, self._routes_and_windows)
-        numbered = entries.append_column("entry", pa.arange(0, len(entries)))
-        metrics = query.run({"calls": calls, "readings": readings, "entries": numbered})
-
-        entries = entries.drop_columns("variations_met").take(metrics["entry"])
-        both = pa.table([*entries.columns, *metrics.columns], [*entries.column_names, *metrics.column_names])
-        return both.drop_columns("entry")
+        entering = Entering.among(calls)
+        columns = describe_calls(entering, self._windows, self._routes_and_windows)
+        columns |= measure(entering, readings, self._sources, window, with_calls=self.query.with_ids)
+        if self.query.unit:
+            columns["members"] = count_members(entering)
+        if self.query.only:
+            spans = pa.scalar(np.column_stack([aftermaths.since, aftermaths.until]).tolist(), _SPANS)
+            columns["aftermaths"] = pa.repeat(spans, len(entering.rows))
+        return pa.table(columns)
 
     def _stream(self, connection: duckdb.DuckDBPyConnection, query: str) -> pa.RecordBatchReader:
         connection.register("reported_routes", self._routes)

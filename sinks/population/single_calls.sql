@@ -1,4 +1,4 @@
--- A row is what entering.py and entries.sql give for a unit with one call and at most one outcome, read from its fact.
+-- A row is what entering.py and measuring.py give for a unit with one call and at most one outcome, read from its fact.
 WITH calls AS (
     {% include "population/calls.sql" %}
 )

@@ -73,7 +73,7 @@ def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
         failures=Failures(group["unanswered"], group["calls"]),
     )
     if metric.per_call:
-        size = np.nan_to_num(group.summary(metric.name, "_size").astype(float))
+        size = group.summary(metric.name, "_size").astype(float)
         return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
     return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
 

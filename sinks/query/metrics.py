@@ -50,27 +50,6 @@ class Column:
         """Whether each call may have an event that counts, so that one without it is a missing value."""
         return _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
 
-    def summaries(self, with_calls: bool) -> dict[str, str]:  # noqa: FBT001 - a template calls it
-        """Return the SQL aggregates that a readout needs of a unit's readings, by column.
-
-        The metric's own column has its value; for a metric that compares calls, their sum. `with_calls` adds their
-        single values even if no quantile needs them.
-        """
-        name = self.name
-        summaries = {name: as_counted(self.metric, self.aggregate)}
-        if self.metric.per_call:
-            summaries[name] = f"sum({self.counted})"
-            summaries[f"{name}_size"] = f"count({name})::INTEGER"
-            if with_calls or self.metric.quantile:
-                summaries[f"{name}_calls"] = f"list({self.counted}) FILTER ({name} IS NOT NULL)"
-        if needs_every_value(self.metric):
-            summaries[f"{name}_lacking"] = (
-                f"(count({name}_reading) - count({name}))::FLOAT / greatest(count({name}_reading), 1)::FLOAT"
-            )
-        if self.may_report_calls:
-            summaries[f"{name}_events"] = f"least(count({name}_reading), {MOST_COUNTED})::UTINYINT"
-        return summaries
-
 
 @dataclass(frozen=True, slots=True)
 class Source:

@@ -1,4 +1,4 @@
-"""The query of entries equals a plain model of its rules, whatever is closed, open or late, and in any slices."""
+"""Entries equal a plain model of their rules, whatever is closed, open or late, and in any slices."""
 
 import json
 import zlib
@@ -28,10 +28,14 @@ AGGREGATES = {
     "last": lambda values: values[-1],
     "sum": sum,
     "max": max,
+    "min": min,
+    "mean": fmean,
+    "any": lambda values: max(values) > 0,
+    "all": lambda values: min(values) > 0,
     "each": fmean,
     "count": len,
 }
-HOURS = {"first": 6, "last": 6, "sum": 2, "max": 2, "each": 6, "count": 1}
+HOURS = {"first": 6, "last": 6, "sum": 2, "max": 2, "min": 6, "mean": 3, "any": 1, "all": 6, "each": 6, "count": 1}
 OUTAGE = (24, 30)
 SCOPES = {"all": (0, 72), "later": (36, 72), "middle": (12, 48)}
 VARIATIONS = ("control", "candidate")
@@ -88,7 +92,7 @@ def draw_events(rng, single_calls):
             }
             yield Event(unit, hours, variation, is_call=True, fields=call)
             for delay in (rng.integers(0, 4, rng.integers(3) if number < 40 or rng.random() < 0.1 else 1) / 2).tolist():
-                outcome = {"event": "done"} | ({"v": int(rng.integers(100))} if rng.random() < 0.8 else {})
+                outcome = {"event": "done"} | ({"v": int(rng.integers(-20, 80))} if rng.random() < 0.8 else {})
                 named = variation if rng.random() < 0.9 else str(rng.choice(VARIATIONS))
                 yield Event(unit, hours + delay, named, is_call=False, fields=outcome)
 
@@ -134,7 +138,9 @@ def model_entry(events, scope):
     for name, aggregate in AGGREGATES.items():
         read = [each for each in outcomes if each.variation in met and each.hours < opener.hours + HOURS[name]]
         values = [each.fields["v"] for each in read if "v" in each.fields]
-        entry[name] = pytest.approx(aggregate(values)) if values or name == "count" else None
+        entry[name] = pytest.approx(float(aggregate(values))) if values or name == "count" else None
+        if name == "each":
+            entry["singles"] = sorted(values) or None
         if name == "sum":
             entry["lacking"] = pytest.approx(1 - len(values) / len(read)) if read else 0
             entry["events"] = len(read)
@@ -152,11 +158,13 @@ def rows_of(entries, contract, scope):
         names = ("entered_at", "calls", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
         columns["ran"] = group.ran("candidate", contract.window_us)
-        columns["lacking"] = np.nan_to_num(group.summary("sum", "_lacking"))
+        columns["lacking"] = group.summary("sum", "_lacking")
         columns |= {"events": group.summary("sum", "_events"), "answers": group.answers(HOURS["sum"] * HOUR)}
         columns |= {each.name: values_of(group, each, np.ones(len(group), bool)).means for each in contract.all_metrics}
+        singles = group.summary("each", "_calls").to_pylist()
         for row, unit in enumerate(group["unit_id"].to_pylist()):
             cells = {name: None if np.isnan(column[row]) else column[row].item() for name, column in columns.items()}
+            cells["singles"] = singles[row] and sorted(singles[row])
             yield unit, {"variation": variation, "plan": plans.values[plans.codes[row]], **cells}
 
 

@@ -1,6 +1,5 @@
 """Slices have whole units and each event once, and one prepared query reads each of them."""
 
-from contextlib import closing
 from threading import Barrier, Event
 
 import duckdb
@@ -9,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from sinks.population.slices import sliced, without_copies
-from sinks.query.repeated import repeat
+from sinks.query.session import with_threads
 from sinks.query.together import together
 
 THREADS = "SELECT current_setting('threads')"
@@ -46,23 +45,10 @@ def test_the_first_of_each_run_of_copies_stays(count):
     assert without_copies(rows, ["time"], 5_000).sort_by("time").to_pylist() == expected
 
 
-def test_a_repeated_query_reads_the_rows_of_each_run():
-    def step(query, number):
-        return query.run({"numbers": pa.table({"value": pa.arange(0, number)})})
-
+def test_a_failed_query_leaves_the_database_its_threads():
     with duckdb.connect(config={"threads": 3}) as connection:
-        results = repeat(connection, "SELECT count(*) AS pairs FROM numbers, numbers AS others", step, 20, 3)
-        assert [table["pairs"][0].as_py() for table in results] == [number**2 for number in range(20)]
-        assert connection.sql(THREADS).fetchall() == [(3,)]
-
-
-def test_a_failed_step_leaves_the_database_its_threads():
-    def step(_query, _number):
-        raise OSError("the disk is full")
-
-    with duckdb.connect(config={"threads": 3}) as connection:
-        with pytest.raises(OSError, match="full"), closing(repeat(connection, "SELECT 1", step, 5, 3)) as results:
-            next(results)
+        with pytest.raises(duckdb.CatalogException), with_threads(connection, lambda cores: cores - 1):
+            connection.sql("FROM nowhere")
         assert connection.sql(THREADS).fetchall() == [(3,)]
 
 
