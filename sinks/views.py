@@ -218,6 +218,7 @@ def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
     scratch = Path(tempfile.gettempdir()) / f"evidence-duckdb-{os.getpid()}-{uuid4().hex[:8]}"  # one per database
     connection = duckdb.connect(config={"temp_directory": str(scratch), "autoinstall_known_extensions": False})
     configure(connection)
+    connection.execute("SET parquet_metadata_cache = true")  # table files never change
     if is_bucket(place):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
@@ -255,7 +256,7 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     views = {table: table for table in TABLES} | {"facts": "source.facts"}
 
     connection.execute("CREATE SCHEMA source")
-    _create_segments(connection, place, storage, snapshot)
+    open_events = _create_segments(connection, place, storage, snapshot)
     # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
     # takes 20 s. So these views read no files until all others exist.
     for table, view in views.items():
@@ -272,6 +273,8 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
 
     for table, view in views.items():
         connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+    if snapshot.flag is not None and snapshot.segments:
+        open_events.look_up(read_decided(connection, snapshot))
 
 
 def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot, facts: str) -> None:
@@ -342,10 +345,11 @@ def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
     return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot) -> None:
+def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot) -> OpenEvents:
     """Create the views over the files of open events, which are read when they are queried."""
     rows = SegmentRows(storage, snapshot)
-    marked = OpenEvents(rows, partial(_read_decided, place, snapshot)).marked()
+    open_events = OpenEvents(rows, partial(_read_decided, place, snapshot))
+    marked = open_events.marked()
     views = {
         "segments": connection.from_arrow(rows.all()),
         "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
@@ -355,6 +359,7 @@ def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage:
     for name, view in views.items():
         (view if snapshot.flag is None else view.filter(f"flag_key = {literal(snapshot.flag)}")).create_view(name)
     connection.execute("USE memory.main")
+    return open_events
 
 
 def _read_decided(place: str, snapshot: Snapshot) -> pa.Table:

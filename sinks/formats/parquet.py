@@ -7,25 +7,34 @@ columns that hardly repeat, then deltas for times and offsets.
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from itertools import chain, pairwise
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from contracts.columns import plain_type
 from sinks.committing.manifest import SCHEMA_VERSION, Range, staging
+from sinks.formats.arrays import Coded, is_first
 from sinks.storage import Sink, Storage, StoredFile
 
 ROW_GROUP_ROWS: Final = 122_880
 """DuckDB's default: one of its threads reads a row group at a time, and a filter can skip it."""
 
+_FEWEST_GROUP_ROWS: Final = 4_000
+"""For a row group of one kind of event. With fewer, its metadata takes longer to read than it saves."""
+
+_RETURNS: Final = 4
+"""Rows per unit from which a dictionary makes files smaller, and reading them a fifth faster."""
+
 BUFFER_BYTES: Final = 2**20
 """Pages are collected before they are written: each write takes the GIL from other threads."""
 
 UNREPEATED: Final = frozenset(
-    {"unit_id", "value", "trace_id", "event_id", "checksum", "values.key_value.value", "metrics.key_value.value"}
+    {"value", "trace_id", "event_id", "checksum", "values.key_value.value", "metrics.key_value.value"}
 )
 """Leaf columns that a dictionary does not shrink."""
 
@@ -80,18 +89,21 @@ class Stamp:
         }
 
 
-@contextmanager
-def parquet_writer(sink: Sink, schema: pa.Schema, stamp: Stamp) -> Iterator[pq.ParquetWriter]:
-    """Open a writer for a Parquet file of exactly this schema, which may be larger than memory.
-
-    Give each table to it with `row_group_size=ROW_GROUP_ROWS`.
-    """
+def write_pieces(sink: Sink, pieces: Iterable[pa.Table], schema: pa.Schema, stamp: Stamp) -> int:
+    """Write a Parquet file of exactly this schema, which may be larger than memory; return the number of its rows."""
+    waiting = iter(pieces)
+    first = next(waiting, schema.empty_table())
+    count = 0
     with (
         pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,
-        pq.ParquetWriter(buffer, schema, **_options(schema)) as writer,
+        pq.ParquetWriter(buffer, schema, **_options(first)) as writer,
     ):
         writer.add_key_value_metadata(stamp.metadata())
-        yield writer
+        for rows in chain([first], waiting):
+            for start, end in pairwise(_group_limits(rows)):
+                writer.write_table(rows[start:end], row_group_size=ROW_GROUP_ROWS)
+            count += len(rows)
+    return count
 
 
 def gathered(pieces: Iterable[pa.Table], rows: int, size: int) -> Iterator[pa.Table]:
@@ -117,8 +129,8 @@ def write_parquet(storage: Storage, name: str, rows: pa.Table, schema: pa.Schema
     `StorageUnavailable` if the storage cannot take the file. Either way nothing remains of it.
     """
     rows = _fitted(rows, schema)
-    with storage.write(name) as sink, parquet_writer(sink, rows.schema, stamp) as writer:
-        writer.write_table(rows, row_group_size=ROW_GROUP_ROWS)
+    with storage.write(name) as sink:
+        write_pieces(sink, [rows], rows.schema, stamp)
     return sink.file(name, len(rows))
 
 
@@ -164,14 +176,32 @@ def stamp_in_place_of(files: Mapping[str, str], stamp: Stamp) -> Stamp:
     )
 
 
-def _options(schema: pa.Schema) -> dict[str, Any]:
-    leaves = [(field, leaf) for field in schema for leaf in _leaves(field)]
+def _group_limits(rows: pa.Table) -> list[int]:
+    """Return where row groups begin, and the end of the last one. A query of one kind of event skips the others."""
+    limits = [0]
+    if "kind" in rows.column_names:
+        for change in np.flatnonzero(is_first(Coded.of(rows["kind"]).codes)).tolist():
+            if limits[-1] + _FEWEST_GROUP_ROWS <= change <= len(rows) - _FEWEST_GROUP_ROWS:
+                limits.append(change)
+    return [*limits, len(rows)]
+
+
+def _unrepeated(rows: pa.Table) -> frozenset[str]:
+    """Return the leaf columns that a dictionary does not shrink. It does shrink the IDs of units that return."""
+    ids = rows["unit_id"] if "unit_id" in rows.column_names else None
+    do_return = ids is not None and len(ids) >= _RETURNS * len(pc.unique(ids))
+    return UNREPEATED if do_return else UNREPEATED | {"unit_id"}
+
+
+def _options(first_rows: pa.Table) -> dict[str, Any]:
+    leaves = [(field, leaf) for field in first_rows.schema for leaf in _leaves(field)]
+    unrepeated = _unrepeated(first_rows)
     deltas = {leaf for field, leaf in leaves if pa.types.is_timestamp(field.type) or field.name == "offset"}
     return {
         "compression": "zstd",
         "compression_level": 1,
         "write_batch_size": 8_192,  # rows: a tenth less time than with the default, 1,024
-        "use_dictionary": [leaf for _, leaf in leaves if leaf not in UNREPEATED and leaf not in deltas],
+        "use_dictionary": [leaf for _, leaf in leaves if leaf not in unrepeated and leaf not in deltas],
         "column_encoding": dict.fromkeys(deltas, "DELTA_BINARY_PACKED"),
         "write_statistics": [leaf for field, leaf in leaves if field.name in FILTERED],
         "store_schema": False,  # Parquet's own types say all; Arrow's copy is 3 KB a file

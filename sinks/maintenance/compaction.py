@@ -30,7 +30,7 @@ from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import version_1
 from sinks.formats.file_index import FileIndex
-from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of, writer_partition
+from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, stamp_in_place_of, write_pieces, writer_partition
 from sinks.formats.tables import ORDERS, TABLES, day_of, edits_of, replacement_name, staged_file
 from sinks.maintenance.rewriting import NewFiles, Rewriter
 from sinks.query.sql_text import literal, parquet_rows, quoted, selected
@@ -172,17 +172,16 @@ def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> 
     own = stamp_in_place_of({file.name: source for file, source in zip(files, sources, strict=True)}, stamp)
     directory = first.name.rpartition("/")[0]
     staged = f"{stamp.staging}.{first.table}.{directory.rpartition('=')[2]}.{own.partition}.parquet"
-    rows, expected = 0, sum(file.rows for file in files)
+    expected = sum(file.rows for file in files)
     index = FileIndex()
-    with (
-        _resource_errors(memory_limit),
-        storage.write(staged) as sink,
-        parquet_writer(sink, TABLES[first.table], own) as writer,
-    ):
+
+    def indexed_rows() -> Iterator[pa.Table]:
         for some in _sorted_rows(first.table, sources, memory_limit):
-            writer.write_table(some, row_group_size=ROW_GROUP_ROWS)
             index.add(some)
-            rows += len(some)
+            yield some
+
+    with _resource_errors(memory_limit), storage.write(staged) as sink:
+        rows = write_pieces(sink, indexed_rows(), TABLES[first.table], own)
     if rows != expected:
         raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {WAY_OUT}")
     name = replacement_name(first.name, own.file, sum(edits_of(file.name) for file in files))

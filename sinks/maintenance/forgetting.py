@@ -27,7 +27,7 @@ from sinks.committing.archives import table_files
 from sinks.committing.commit import fencing, recover
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import Booleans, times
-from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, parquet_writer, stamp_in_place_of
+from sinks.formats.parquet import Stamp, stamp_in_place_of, write_pieces
 from sinks.formats.positions import POSITION, Offsets, are_among, with_positions
 from sinks.formats.segments import RESIDUE, SEGMENT, stored, write_again
 from sinks.formats.tables import TABLES, edits_of, read_table_file, replacement_name
@@ -232,14 +232,14 @@ class Forgetter:
         schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
         own_stamp = stamp_in_place_of({file.name: path}, stamp)
         part = len(self._replacements)
-        count = 0
+
+        def kept(rows: pa.Table) -> pa.Table:
+            rest = self._rename_chosen(rows, self.rename) if self.rename else self._drop_chosen(rows)
+            return rest.select(schema.names).cast(schema)
+
         with self._scratch.adding(f"{part}.parquet") as copy:
             sink = Sink(copy.write)
-            with parquet_writer(sink, schema, own_stamp) as writer:
-                for rows in self._read(base, file):
-                    kept = self._rename_chosen(rows, self.rename) if self.rename else self._drop_chosen(rows)
-                    writer.write_table(kept.select(schema.names).cast(schema), row_group_size=ROW_GROUP_ROWS)
-                    count += len(kept)
+            count = write_pieces(sink, map(kept, self._read(base, file)), schema, own_stamp)
 
         name = replacement_name(file.name, f"{own_stamp.file}.{part}", edits_of(file.name) + 1)
         replacement = file.model_copy(update={**dict(sink.file(name, count)), "staged": f"{part}.parquet"})

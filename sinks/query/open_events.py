@@ -62,6 +62,10 @@ class OpenEvents:
         self._read_decided = decided
         self._marks: dict[str, pa.BooleanArray] = {}
 
+    def look_up(self, decided: pa.Table) -> None:
+        """Take what `read_decided` has returned, in place of calling `decided` later."""
+        self._read_decided = lambda: decided
+
     def marked(self) -> Scannable:
         """Return the rows of the segments with the column `is_open`."""
         return Scannable(COLUMNS.append(_IS_OPEN), self._read)

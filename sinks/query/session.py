@@ -28,7 +28,6 @@ def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
         SET allocator_background_threads = true;  -- they return what a query has freed, so that Python can use it
         SET streaming_buffer_size = '20MB';  -- so that it keeps working while Python takes the rows
         SET preserve_insertion_order = false;
-        SET parquet_metadata_cache = true;  -- table files never change
         -- DuckDB cannot estimate Arrow data, and would build hash tables from the larger side of a join. It would also
         -- share scans of the same files, which then read the columns of all.
         SET disabled_optimizers = 'build_side_probe_side,join_order,common_subplan';
