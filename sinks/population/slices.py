@@ -28,17 +28,17 @@ Slices = Callable[[int], pa.Table]
 def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
     """Divide rows by their column `unit`, which is a hash. Several slices are kept in a scratch file."""
     if count == 1:
-        only_slice = rows.read_all()
+        only_slice = rows.read_all().combine_chunks()
         yield lambda _: only_slice
         return
 
     with TemporaryFile() as scratch:
 
         def read(number: int) -> pa.Table:
-            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # for as long as the rows are used
+            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # until the rows are copied, or no longer used
             pieces = pa.ipc.open_file(pa.py_buffer(mapped))
             own = range(number, pieces.num_record_batches, count)
-            return pa.Table.from_batches(map(pieces.get_batch, own), rows.schema)
+            return pa.Table.from_batches(map(pieces.get_batch, own), rows.schema).combine_chunks()
 
         with pa.ipc.new_file(scratch, rows.schema) as file:
             for batch in rows:

@@ -2,7 +2,7 @@
 WITH calls AS (
     SELECT
         contract_version, variation, assignment_unit, model_route, prompt_version, retrieval_profile,
-        (fallback_used OR failed OR cancelled) IS TRUE AS is_incident, segments IS NOT NULL AS has_segments,
+        if(fallback_used OR failed OR cancelled, true, false) AS is_incident, segments IS NOT NULL AS has_segments,
         epoch_us(event_time) AS time, 1 AS calls
     FROM source.records
     WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND dated_at >= make_timestamptz({{ events_since }})

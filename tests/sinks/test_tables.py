@@ -148,6 +148,31 @@ def test_each_column_has_a_suitable_encoding() -> None:
     assert "RLE_DICTIONARY" not in columns["unit_id"].encodings
 
 
+@pytest.mark.parametrize(("units", "has_dictionary"), [(1, True), (10, True), (11, False), (40, False)])
+def test_ids_of_units_that_return_have_a_dictionary(units, has_dictionary):
+    storage = MemoryStorage()
+    rows = table("events", *({"unit_id": str(number % units)} for number in range(40)))
+    (file,) = stage_table(storage, "events", rows, stamp())
+    ids = parquet(storage, file.staged).metadata.row_group(0).column(rows.column_names.index("unit_id"))
+    assert ("RLE_DICTIONARY" in ids.encodings) == has_dictionary
+    assert as_staged(storage, file) == rows
+
+
+@pytest.mark.parametrize(
+    ("counts", "groups"),
+    [((4, 0, 4), [4, 4]), ((4, 1, 4), [4, 5]), ((4, 4, 4), [4, 4, 4]), ((3, 0, 9), [12]), ((9, 0, 3), [12])],
+)
+def test_a_kind_of_event_has_its_own_row_group_unless_it_is_rare(monkeypatch, counts, groups):
+    monkeypatch.setattr("sinks.formats.parquet._FEWEST_GROUP_ROWS", 4)
+    storage = MemoryStorage()
+    kinds = zip(("exposure", "guardrail", "outcome"), counts, strict=True)
+    rows = table("events", *({"kind": kind} for kind, count in kinds for _ in range(count)))
+    (file,) = stage_table(storage, "events", rows, stamp())
+    metadata = parquet(storage, file.staged).metadata
+    assert [metadata.row_group(number).num_rows for number in range(metadata.num_row_groups)] == groups
+    assert as_staged(storage, file) == rows
+
+
 @pytest.mark.parametrize(
     ("rows", "problem"),
     [

@@ -1,0 +1,44 @@
+"""Rows that come in pieces become few files, and only so many wait."""
+
+from collections import Counter
+
+import pytest
+
+from sinks.formats.table_writer import TableWriter
+from sinks.formats.tables import day_of
+from tests.memory_storage import MemoryStorage
+from tests.sinks.rows import DAY, NOON, stamp, table
+from tests.sinks.test_tables import as_staged
+
+PIECES = 6
+
+
+def piece(number):
+    """Return many events of the first day and one of each of the next two; later pieces have earlier events."""
+    days = [0] * 20 + [1, 2]
+    return table("events", *({"window_start": NOON + day * DAY, "event_time": NOON - number} for day in days))
+
+
+@pytest.mark.parametrize(
+    ("waiting_pieces", "files_by_day"), [(0, [PIECES] * 3), (2.5, [2, 1, 1]), (2 * PIECES, [1, 1, 1])]
+)
+def test_the_largest_day_is_written_first(waiting_pieces, files_by_day):
+    storage = MemoryStorage()
+    writer = TableWriter(storage, stamp(), round(waiting_pieces * piece(0).nbytes))
+    for number in range(PIECES):
+        writer.add("events", piece(number))
+    files = writer.finish()
+
+    assert [count for _, count in sorted(Counter(map(day_of, files)).items())] == files_by_day
+    assert len({file.name for file in files}) == len(files) == len(storage.list("staging"))
+    assert sum(file.rows for file in files) == PIECES * len(piece(0))
+    for rows in (as_staged(storage, file) for file in files):
+        assert rows == rows.sort_by("event_time")
+
+
+def test_tables_have_their_own_files_and_none_without_rows():
+    writer = TableWriter(MemoryStorage(), stamp(), 10**6)
+    writer.add("facts", table("facts", {}))
+    writer.add("events", table("events", {}))
+    writer.add("unjoined", table("unjoined"))
+    assert [(file.table, file.rows) for file in writer.finish()] == [("events", 1), ("facts", 1)]
