@@ -204,7 +204,7 @@ class _Side:
 
     @property
     def _is_feed(self) -> bool:
-        """Whether the source also reports the absence of harm, so that its silence says nothing."""
+        """Whether most of the source's reports are of no harm, so that every unit should have some."""
         metric, other = self.metric, self.other
         if not isinstance(metric, Metric) or 2 * other.cleared <= other.read:
             return False

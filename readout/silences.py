@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from contracts.flags import Metric, Ratio
 from readout.observed import MetricSeen, Pair, Segment
-from sinks.population.cohort import Both
+from sinks.population.cohort import Both, must_deliver
 from sinks.population.silences import has_stopped
 
 Silence = Segment | str
@@ -20,7 +20,7 @@ def find_silence(metric: Metric | Ratio, seen: MetricSeen) -> Silence | None:
     places += [(segment, segment.pair) for segment in seen.segments]
     for place, pair in places:
         for part, overall, there in zip(metric.parts, _parts(seen.overall), _parts(pair), strict=False):
-            if _must_deliver(part, overall) and _is_silent(overall, there):
+            if _would_gain(part, overall) and _is_silent(overall, there):
                 return place
     return None
 
@@ -30,10 +30,10 @@ def _parts(pair: Pair) -> Iterator[Pair]:
     return map(Both, *(sample.parts or [sample] for sample in pair))
 
 
-def _must_deliver(metric: Metric, overall: Pair) -> bool:
-    """Return whether silence looks like a gain. A guardrail that only reports harm may be silent."""
-    may_be_silent = metric.reads == "guardrail" and not any(sample.cleared for sample in overall)
-    return metric.missing is not None and metric.goal == "decrease" and not may_be_silent
+def _would_gain(metric: Metric, overall: Pair) -> bool:
+    """Return whether a silence of the candidate is a gap that looks like a gain."""
+    has_cleared = any(sample.cleared for sample in overall)
+    return metric.missing is not None and must_deliver(metric, has_cleared=has_cleared).candidate
 
 
 def _is_silent(overall: Pair, there: Pair) -> bool:

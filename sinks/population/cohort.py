@@ -160,7 +160,8 @@ class Cohort:
         runs = find_silences(units.sum(axis=0), rows.sum(axis=0))
 
         stopped_since: list[int | None] = [None, None]
-        for side in _sides_that_must_deliver(metric, values):
+        has_cleared = any((own.is_read & (own.total == 0)).any() for own in values)
+        for side in np.flatnonzero(must_deliver(metric, has_cleared=has_cleared)).tolist():
             own_runs = find_own_silences(units[side], rows[side], units[1 - side], rows[1 - side])
             runs += own_runs if metric.missing is not None else []  # without it, such units have no value anyway
             if own_runs and own_runs[-1].stop == len(starts):
@@ -178,14 +179,16 @@ class Cohort:
         return _merged(spans), Both(*stopped_since)
 
 
-def _sides_that_must_deliver(metric: Metric, values: Both[Values]) -> list[int]:
-    """Return the variations, 0 for control, whose silence is a gap. Any other silence may be a result."""
+def must_deliver(metric: Metric, *, has_cleared: bool) -> Both[bool]:
+    """Return of which variations a silence is a gap. Any other silence may be a result.
+
+    `has_cleared` is whether the source has ever reported a 0 or `false`. A guardrail that has not only reports harm.
+    """
     if metric.missing is None:
-        return [0, 1]
-    is_feed = any((own.is_read & (own.total == 0)).any() for own in values)
-    if metric.reads == "guardrail" and not is_feed:
-        return []
-    return [1] if metric.goal == "decrease" else [0]  # the one whose silence would flatter the candidate
+        return Both(control=True, candidate=True)
+    if metric.reads == "guardrail" and not has_cleared:
+        return Both(control=False, candidate=False)
+    return Both(metric.goal == "increase", metric.goal == "decrease")  # the silence that would flatter the candidate
 
 
 def _merged(spans: Sequence[Span]) -> list[Span]:
