@@ -273,6 +273,8 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
 
     for table, view in views.items():
         connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+
+    # Nearly all queries of a flag need this. Within a query it takes a database of its own, and twice as long.
     if snapshot.flag is not None and snapshot.segments:
         open_events.look_up(read_decided(connection, snapshot))
 
@@ -345,7 +347,9 @@ def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
     return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
 
 
-def _create_segments(connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot) -> OpenEvents:
+def _create_segments(
+    connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot
+) -> OpenEvents:
     """Create the views over the files of open events, which are read when they are queried."""
     rows = SegmentRows(storage, snapshot)
     open_events = OpenEvents(rows, partial(_read_decided, place, snapshot))

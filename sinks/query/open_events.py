@@ -1,6 +1,6 @@
 """Tells the open events in a snapshot's segments from those that were decided after the segment was written.
 
-The decided ones are in the tables. They are looked up once, when a query first needs open events.
+The decided ones are in the tables. They are looked up once, at the latest when a query needs open events.
 """
 
 from collections.abc import Callable, Iterator
