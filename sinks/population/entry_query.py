@@ -129,8 +129,8 @@ class EntryReader:
         if self.query.unit:
             columns["members"] = count_members(entering)
         if self.query.only:
-            spans = pa.scalar(np.column_stack([aftermaths.since, aftermaths.until]).tolist(), _SPANS)
-            columns["aftermaths"] = pa.repeat(spans, len(entering.rows))
+            spans = np.column_stack([aftermaths.since, aftermaths.until]).tolist()
+            columns["aftermaths"] = pa.array([spans] * len(entering.rows), _SPANS)
         return pa.table(columns)
 
     def _stream(self, connection: duckdb.DuckDBPyConnection, query: str) -> pa.RecordBatchReader:
