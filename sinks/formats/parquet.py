@@ -177,13 +177,15 @@ def stamp_in_place_of(files: Mapping[str, str], stamp: Stamp) -> Stamp:
 
 
 def _group_limits(rows: pa.Table) -> list[int]:
-    """Return where row groups begin, and the end of the last one. A query of one kind of event skips the others."""
-    limits = [0]
-    if "kind" in rows.column_names:
-        for change in np.flatnonzero(is_first(Coded.of(rows["kind"]).codes)).tolist():
-            if limits[-1] + _FEWEST_GROUP_ROWS <= change <= len(rows) - _FEWEST_GROUP_ROWS:
-                limits.append(change)
-    return [*limits, len(rows)]
+    """Return where row groups begin, and the end of the last one.
+
+    A group ends with a long run of one kind of event, so that a query of another kind skips it.
+    """
+    if "kind" not in rows.column_names:
+        return [0, len(rows)]
+    starts = np.flatnonzero(is_first(Coded.of(rows["kind"]).codes))
+    ends = starts[1:][np.diff(starts) >= _FEWEST_GROUP_ROWS]
+    return [0, *ends[ends <= len(rows) - _FEWEST_GROUP_ROWS].tolist(), len(rows)]
 
 
 def _unrepeated(rows: pa.Table) -> frozenset[str]:

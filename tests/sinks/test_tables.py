@@ -173,6 +173,14 @@ def test_a_kind_of_event_has_its_own_row_group_unless_it_is_rare(monkeypatch, co
     assert as_staged(storage, file) == rows
 
 
+def test_kinds_that_alternate_share_a_row_group(monkeypatch):
+    monkeypatch.setattr("sinks.formats.parquet._FEWEST_GROUP_ROWS", 4)
+    storage = MemoryStorage()
+    rows = table("unjoined", *({"kind": kind} for kind in ("exposure", "outcome") * 10))
+    (file,) = stage_table(storage, "unjoined", rows, stamp())
+    assert parquet(storage, file.staged).metadata.num_row_groups == 1
+
+
 @pytest.mark.parametrize(
     ("rows", "problem"),
     [
