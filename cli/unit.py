@@ -14,6 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from cli.console import JsonOption, print_table, say, typed
+from cli.progress import slow_progress
 from contracts.text import safe
 from pipeline.settings import load
 from readout.format import address_of, label
@@ -36,7 +37,8 @@ def unit(
     from readout.unit.path import path_of  # noqa: PLC0415 - loads DuckDB
 
     settings = load()
-    path = path_of(settings.lake, typed(unit_id))
+    with slow_progress() as progress:
+        path = path_of(settings.lake, typed(unit_id), progress)
     if as_json:
         say(msgspec.json.encode(path).decode())
         return

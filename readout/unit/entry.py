@@ -1,43 +1,72 @@
 """How one unit counts in the readout, by the code that selects the readout's units."""
 
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
-from typing import Self
+from typing import NamedTuple, Self
 
 import duckdb
 import numpy as np
 
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
+from readout.unit.result import LeftOut
+from sinks.population.cohort import Cohort
 from sinks.population.entries import Group
 from sinks.population.history import History
-from sinks.population.population import RELEASE, Population
+from sinks.population.population import PHASE, RELEASE, Population
+from sinks.population.progress import Progress
 from sinks.population.traffic import Span
 from sinks.population.values import values_of
 
 
+class UnitValue(NamedTuple):
+    """A metric of a unit."""
+
+    value: float | None
+    has_ended: bool
+    """Whether its window has."""
+    left_out: LeftOut | None = None
+
+
 @dataclass(frozen=True)
 class UnitEntry:
-    """The entry of a unit in the compared phase."""
+    """The entry of a unit in the compared phase. Whether it and its values count also depends on the other units."""
 
     population: Population
-    """It has no other unit of this kind."""
+    unit_id: str
+    attribute: str | None
+    """It names the unit, such as a customer; None for an assigned unit."""
     variation: str | None
-    """None if the unit does not count."""
+    """None if the unit has no entry."""
 
     @classmethod
     def read(
-        cls, connection: duckdb.DuckDBPyConnection, history: History, unit_id: str, attribute: str | None = None
+        cls,
+        connection: duckdb.DuckDBPyConnection,
+        history: History,
+        unit_id: str,
+        attribute: str | None,
+        progress: Progress,
     ) -> Self:
-        """Read the entry of an assigned unit, or of one that an attribute names, such as a customer."""
         contract = history.contract
         control = contract.control or next(iter(contract.variations))
         phase = history.phase_at(time.time_ns() // 1_000)
-        population = Population(connection, history, phase, control, only=unit_id, only_of=attribute)
-        counted = (name for name, group in population.groups(attribute).items() if len(group))
-        return cls(population, next(counted, None))
+        population = Population(connection, history, phase, control, progress=progress)
+        entered = (name for name, group in population.groups(attribute, unit_id).items() if len(group))
+        return cls(population, unit_id, attribute, next(entered, None))
+
+    @cached_property
+    def is_compared(self) -> bool:
+        """Whether the unit has weight in any comparison. It has none if it entered after a rollback, for example."""
+        for cohort in self._cohorts(self.attribute):
+            side, since = cohort.names.index(self.variation), self.population.candidates[cohort.names.candidate]
+            own = self.population.entries(since, self.attribute, self.unit_id).group(cohort.names[side], PHASE)
+            if cohort.weights[side][np.searchsorted(cohort.groups[side].entered_at, own.entered_at)].any():
+                return True
+        return not self.population.candidates
 
     @property
     def assigned_id(self) -> str:
@@ -55,31 +84,33 @@ class UnitEntry:
     def has(self, mark: str) -> bool:
         return bool(self._group[mark][0])
 
-    def value(self, metric: Metric) -> tuple[float | None, bool]:
-        """Return the unit's value of a metric, and whether its window has ended."""
+    def value(self, metric: Metric) -> UnitValue:
         population, group = self.population, self._group
         known_until = np.min(population.horizon.known_until(metric, group["partition"]))
         has_ended = bool(group.entered_at[0] + metric.window_us <= known_until)
 
         # A customer's value belongs to the unit with which the customer entered.
         rows = np.array([0])
-        if metric.unit != population.only_of:
+        if metric.unit != self.attribute:
             group = population.groups(metric.unit)[self.variation or ""]
-            rows = np.flatnonzero(np.array(group["assigned_id"]) == population.only)
+            rows = np.flatnonzero(np.array(group["assigned_id"]) == self.unit_id)
         if (
             not len(rows)
             or not has_ended
             or group.entered_at[rows[0]] < population.horizon.known_since(metric, population.history)
         ):
-            return None, has_ended
+            return UnitValue(None, has_ended)
 
+        reasons = [self._why_left_out(each, metric, group.entered_at[rows[0]]) for each in self._cohorts(metric.unit)]
+        if reasons and all(reasons):
+            return UnitValue(None, has_ended, reasons[0])
         value = values_of(group, metric, np.ones(len(group), bool)).means[rows[0]]
-        return (None if np.isnan(value) else float(value)), has_ended
+        return UnitValue(None if np.isnan(value) else float(value), has_ended)
 
-    def is_left_out(self, time: datetime) -> bool:
+    def is_from_outage(self, time: datetime) -> bool:
         """Return whether a record of the unit is from an outage, or follows a call during one."""
         microseconds = to_microseconds(time)
-        return any(since <= microseconds < until for since, until in self._left_out)
+        return any(since <= microseconds < until for since, until in self._outages)
 
     def reason_against(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
@@ -88,13 +119,25 @@ class UnitEntry:
     @property
     def first_exposure(self) -> datetime | None:
         """When the unit entered the release, in whichever state; None if it did not."""
-        population = self.population
-        entries = population.entries(min(population.candidates.values(), default=0), population.only_of)
+        since = min(self.population.candidates.values(), default=0)
+        entries = self.population.entries(since, self.attribute, self.unit_id)
         times = [time for name in entries.variations for time in entries.group(name, RELEASE).entered_at]
         return to_datetime(int(min(times))) if times else None
 
+    def _cohorts(self, unit: str | None) -> Iterator[Cohort]:
+        """Yield the comparisons that the unit's variation takes part in."""
+        for candidate in self.population.candidates:
+            if self.variation in {self.population.control, candidate}:
+                yield self.population.cohort(candidate, PHASE, unit)
+
+    def _why_left_out(self, cohort: Cohort, metric: Metric, entered_at: int) -> LeftOut | None:
+        measured = cohort.measure(metric, so_far=self.population.is_provisional)
+        if any(since <= entered_at < until for since, until in measured.interrupted):
+            return "interrupted"
+        return "uncovered" if any(since <= entered_at < until for since, until in measured.uncovered) else None
+
     @cached_property
-    def _left_out(self) -> list[Span]:
+    def _outages(self) -> list[Span]:
         outages = self.population.history.during(["offline"])
         if "aftermaths" not in self._group.entries.columns:
             return outages
@@ -102,4 +145,4 @@ class UnitEntry:
 
     @cached_property
     def _group(self) -> Group:
-        return self.population.groups(self.population.only_of)[self.variation or ""]
+        return self.population.groups(self.attribute, self.unit_id)[self.variation or ""]

@@ -2,10 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import Literal
 
 import msgspec
 
 from contracts.columns import Kind
+
+LeftOut = Literal["uncovered", "interrupted"]
 
 
 class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,6 +79,8 @@ class MetricOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     is_deleted: bool = False
     """Whether there is no value because events of that time were deleted."""
     measured_in: str | None = None
+    left_out: LeftOut | None = None
+    """Why the readout takes no value: the source had a gap, or a variation stopped during the window."""
 
 
 class UnderFlag(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from contracts.figures import amount, in_unit
 from readout.format import capital, day, listed, moment
-from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
+from readout.unit.result import LeftOut, MetricOfUnit, RecordOfUnit, UnderFlag, Window
 
 REASONS: Final[Mapping[str, str]] = {
     "late": "came after its window had closed",
@@ -50,6 +50,13 @@ CAVEATS: Final[Mapping[str, str]] = {
 
 OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during it"
 
+NOT_COMPARED: Final = "it entered while only one of the compared variations got new units"
+
+_LEFT_OUT: Final[Mapping[LeftOut, str]] = {
+    "uncovered": "its source has a gap then",
+    "interrupted": "a variation stopped in its window",
+}
+
 
 def headline(under: UnderFlag) -> str:
     """Return the answer for a unit under a flag."""
@@ -64,13 +71,19 @@ def metric_value(metric: MetricOfUnit) -> str:
         return "table not read"
     if not metric.is_known:
         return f"not known until {moment(metric.known)}"
-    if metric.is_deleted:
-        return "not known any more"
     if metric.value is None:
-        return "none came" if metric.unit is None else f"none; each {metric.unit} counts once, with its first unit"
+        return _why_none(metric)
     if metric.kind == "proportion":
         return yes_or_no(metric.value)
     return in_unit(amount(metric.value, metric.kind), metric.measured_in)
+
+
+def _why_none(metric: MetricOfUnit) -> str:
+    if metric.is_deleted:
+        return "not known any more"
+    if metric.left_out:
+        return f"left out: {_LEFT_OUT[metric.left_out]}"
+    return "none came" if metric.unit is None else f"none; each {metric.unit} counts once, with its first unit"
 
 
 def numbers(under: UnderFlag, metric: MetricOfUnit) -> str:

@@ -41,6 +41,8 @@ class Measurement:
     """Units whose window has not ended yet."""
     stopped_since: Both[int | None] = Both(None, None)  # noqa: RUF009 - immutable
     """From which entry time on a variation has had no rows, while the other has."""
+    interrupted: Sequence[Span] = ()
+    """The entry times of units whose window was cut short; their values are left out."""
 
 
 @dataclass(frozen=True)
@@ -107,9 +109,8 @@ class Cohort:
             )
 
         duration = _time_to_settle(metric) if so_far else metric.window_us
-        left_out = [Span(0, self.horizon.known_since(metric, self.history))]
-        if not so_far:
-            left_out += self._interrupted(metric)
+        interrupted = [] if so_far else self._interrupted(metric)
+        left_out = [Span(0, self.horizon.known_since(metric, self.history)), *interrupted]
 
         def measure_group(group: Group, weights: Floats) -> tuple[Values, int]:
             counts = np.ones(len(group), bool)
@@ -128,7 +129,7 @@ class Cohort:
             for rows in map(group.rows_in, uncovered):
                 uncovered_units += int(np.count_nonzero(weights[rows][own.is_due[rows]]))
                 own.is_due[rows] = False
-        return Measurement(values, uncovered, uncovered_units, pending_units, stopped_since)
+        return Measurement(values, uncovered, uncovered_units, pending_units, stopped_since, interrupted)
 
     def _interrupted(self, metric: Metric) -> list[Span]:
         """Return the entry times of the windows that a stop cuts short in one variation. They are dropped in both."""

@@ -46,12 +46,8 @@ class Population:
     segments: Sequence[str] = ()
     """These three are what to read at entry; see `EntryQuery`."""
     with_ids: bool = False
-    only: str | None = None
-    """The ID of a unit, to read no others of its kind."""
-    only_of: str | None = None
-    """The attribute that names that kind; None for the assigned unit."""
     progress: Progress = no_progress
-    _entries: dict[tuple[int, str | None], Entries] = field(default_factory=dict)
+    _entries: dict[tuple[int, str | None, str | None], Entries] = field(default_factory=dict)
 
     @property
     def is_provisional(self) -> bool:
@@ -73,14 +69,14 @@ class Population:
         entries = self.entries(self.candidates[candidate], unit)
         return Cohort(self.history, self.horizon, names, Both(*(entries.group(name, scope) for name in names)))
 
-    def groups(self, unit: str | None = None) -> dict[str, Group]:
+    def groups(self, unit: str | None = None, only: str | None = None) -> dict[str, Group]:
         """Return the units of each variation in the compared phase; control is first."""
         since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
-        return {name: self.entries(time, unit).group(name, PHASE) for name, time in since.items()}
+        return {name: self.entries(time, unit, only).group(name, PHASE) for name, time in since.items()}
 
-    def entries(self, since: int, unit: str | None = None) -> Entries:
-        """Return the entries of the comparisons that began at a time."""
-        if (since, unit) not in self._entries:
+    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> Entries:
+        """Return the entries of the comparisons that began at a time. With the ID of a unit, no others are read."""
+        if (since, unit, only) not in self._entries:
             query = EntryQuery(
                 scopes=self._scopes(since),
                 variations=[self.control, *self.candidates],
@@ -90,10 +86,10 @@ class Population:
                 segments=self.segments,
                 by_unit=self.horizon.by_unit,
                 with_ids=self.with_ids,
-                only=self.only if unit == self.only_of else None,
+                only=only,
             )
-            self._entries[since, unit] = Entries.read(self.connection, self.history, query, self.progress)
-        return self._entries[since, unit]
+            self._entries[since, unit, only] = Entries.read(self.connection, self.history, query, self.progress)
+        return self._entries[since, unit, only]
 
     def why_not_at(self, time: int) -> str:
         """Say why an exposure at a time makes no entry, given that it makes none."""

@@ -15,7 +15,7 @@ from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
 from readout.unit.path import about_unknown, path_of
 from readout.unit.result import PathOfUnit
-from readout.unit.words import REASONS, headline
+from readout.unit.words import REASONS, headline, metric_value
 from readout.web.unit import unit_page
 from sinks.committing.commit import recover
 from sinks.committing.lineage import open_lake
@@ -277,3 +277,57 @@ def test_a_customer_counts_with_the_unit_that_it_entered_with(tmp_path: Path) ->
     assert (under.counts_as, "It entered with a on 8 June" in under.why) == ("candidate", True)
     assert [(each.name, each.value, each.records) for each in under.metrics] == [("refunded", 1, ["outcomes/0/3"])]
     assert [under.counts_as for under in path_of(tmp_path, "c2").flags] == ["control"]
+
+
+def _compared(play, unit, column):
+    return play.ask(f"SELECT weight > 0, {column} FROM comparison_route WHERE unit_id = '{unit}'")  # noqa: S608 - ours
+
+
+def test_a_unit_that_entered_after_a_rollback_does_not_count(tmp_path):
+    play = Play(tmp_path)
+    play.call(0.5, "before", "control", rate=1)
+    play.traffic(0, 1, 200)
+    play.call(1.5, "after", "control", rate=1)
+    play.traffic(1, 2, 200, {"control": 1})
+    play.work()
+
+    assert [_compared(play, unit, "solved") for unit in ("before", "after")] == [[(True, 1)], [(False, 1)]]
+    assert [headline(*path_of(tmp_path, unit).flags) for unit in ("before", "after")] == [
+        "Counts in the readout as control",
+        "Does not count in the readout: it entered while only one of the compared variations got new units",
+    ]
+
+
+def test_a_value_is_left_out_if_a_rollback_cut_its_window_short(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST | {"window": "1d"}})
+    for day, unit, variation in play.units(0, 2, 400):
+        play.call(day, unit, variation)
+        play.call(day + 0.5, unit, variation if day < 1.5 else "control")
+    for day, unit in (0.5, "whole"), (1.8, "cut"):
+        play.call(day, unit, "control", rate=1)
+    play.traffic(2, 4, 400, {"control": 1})
+    play.work()
+
+    assert [_compared(play, unit, "cost IS NULL") for unit in ("whole", "cut")] == [[(True, False)], [(True, True)]]
+    assert path_of(tmp_path, "whole").flags[0].metrics[1].left_out is None
+    solved, cost = path_of(tmp_path, "cut").flags[0].metrics
+    assert (solved.value, cost.value, cost.left_out) == (1, None, "interrupted")
+    assert metric_value(cost) == "left out: a variation stopped in its window"
+
+
+@pytest.mark.parametrize("whose", [None, "customer_id"])
+def test_a_silent_source_gives_no_value(tmp_path, whose):
+    refunded = metric(None, "proportion", "happened", "decrease", event="refund", **({"unit": whose} if whose else {}))
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": COST, "refunded": refunded})
+    for day, unit, variation in play.units(0, 3, 900):
+        play.call(day, unit, variation, ran={"attributes": {"customer_id": f"of {unit}"}})
+        if play.count % 2 and not 1 <= day < 2:
+            play.send("outcomes", day + 0.01, f"of {unit}" if whose else unit, None, event="refund")
+    play.work()
+
+    for unit, value, left_out in ("u100", 0, None), ("u450", None, "uncovered"):
+        owner = f"of {unit}" if whose else unit
+        assert _compared(play, owner, "refunded") == [(True, value)]
+        for asked in {unit, owner}:
+            found = path_of(tmp_path, asked).flags[0].metrics[-1]
+            assert (found.value, found.left_out) == (value, left_out)

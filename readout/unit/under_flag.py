@@ -1,0 +1,165 @@
+"""Says how a unit counts under one flag, and which records its metrics are from."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+import duckdb
+import msgspec
+
+from contracts.flags import Metric
+from contracts.times import to_datetime
+from readout.observed import ordered
+from readout.unit.entry import UnitEntry
+from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
+from readout.unit.words import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, why_not
+from sinks.population.history import History
+from sinks.population.progress import Progress
+from sinks.query.session import configure_for_entries
+
+Row = Mapping[str, Any]
+
+
+class Found(NamedTuple):
+    """What the lake has of a unit under one flag."""
+
+    unit: str
+    flag_key: str
+    records: Sequence[Row]
+    windows: Sequence[Row] = ()
+
+
+def as_assigned_unit(found: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnderFlag:
+    """Return how an ID counts as the unit that the flag assigns."""
+    unit, flag_key, rows, _ = found
+    records = msgspec.convert(rows, list[RecordOfUnit])
+    configure_for_entries(connection)
+    history = History.read(connection, flag_key)
+    lengths = {each.contract.version: _span(each.contract.window_us) for each in history.versions}
+    ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in found.windows]
+    windows = [msgspec.convert({**row, "end": end}, Window) for row, end in zip(found.windows, ends, strict=True)]
+
+    entry = UnitEntry.read(connection, history, unit, None, progress)
+    if entry.variation is None or not entry.is_compared:
+        why = NOT_COMPARED if entry.variation else why_not(windows, records, entry.reason_against)
+        return UnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
+
+    events_since = to_datetime(entry.population.horizon.events_since)
+    answered = entry.has("answered") or any((each.fate, each.kind) == ("by_unit", "outcome") for each in records)
+    is_open = entry.entered_at + _span(history.contract.window_us) > entry.known_until
+    incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
+    kept = [row for row in rows if not entry.is_from_outage(row["time"])]
+    if len(kept) < len(rows):
+        incidents.append(OUTAGE)
+    metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric)]
+    return UnderFlag(
+        flag_key=flag_key,
+        counts_as=entry.variation,
+        why=caveats(
+            incidents,
+            entry.variation,
+            answered=answered,
+            is_open=is_open,
+            events_since=events_since if entry.entered_at < events_since else None,
+        ),
+        windows=windows,
+        metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics],
+        records=records,
+    )
+
+
+def as_other_units(found: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> list[UnderFlag]:
+    """Return how an ID counts as the unit of some metrics, such as a customer; nothing if no exposure names it so."""
+    unit, flag_key, rows, _ = found
+    configure_for_entries(connection)
+    history = History.read(connection, flag_key)
+    metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric) and metric.unit]
+    records = msgspec.convert(rows, list[RecordOfUnit])
+
+    results = []
+    for attribute in dict.fromkeys(metric.unit for metric in metrics):
+        entry = UnitEntry.read(connection, history, unit, attribute, progress)
+        if entry.variation is not None and entry.is_compared:
+            kept = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
+            under = UnderFlag(
+                flag_key=flag_key,
+                counts_as=entry.variation,
+                why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
+                metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics if metric.unit == attribute],
+                records=records,
+            )
+            results.append(under)
+        elif exposed_at := entry.first_exposure:
+            why = NOT_COMPARED if entry.variation else entry.reason_against(exposed_at)
+            results.append(UnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
+    return results
+
+
+def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
+    value, is_known, left_out = entry.value(metric)
+    exposed = {row["variation"] for row in rows if row["kind"] == "exposure" and row["fate"] != "refused"}
+    read = [row for row in rows if row["variation"] in {None, *exposed} and _reads(metric, row, entry.entered_at)]
+    if metric.unit != entry.attribute:  # it reads the records of the unit's customer, for example
+        read = []
+    horizon = entry.population.horizon
+    return MetricOfUnit(
+        name=metric.name,
+        kind=metric.kind,
+        unit=metric.unit,
+        value=value,
+        known=entry.entered_at + _span(metric.window_us),
+        is_known=is_known,
+        problem=horizon.unread.get(metric.name),
+        records=[msgspec.convert(row, RecordOfUnit).place for row in _decisive(metric, read)],
+        is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
+        measured_in=metric.measured_in,
+        left_out=left_out,
+    )
+
+
+def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
+    """Return whether a metric reads a record of the unit."""
+    named = row["guardrail"] if metric.reads == "guardrail" else row["event"]
+    return (
+        row["is_counted"]
+        and (row["kind"], named) == (metric.reads, metric.event)
+        and _span(metric.least_age) <= row["time"] - entered_at < _span(metric.window_us)
+        and (metric.field is None or metric.field in (row["values"] or {}))
+        and all(condition.holds(*_fields_of(row)) for condition in metric.where)
+    )
+
+
+def _fields_of(row: Row) -> tuple[dict[str, str], dict[str, float]]:
+    """Return the texts and the numbers of a record that a condition may name."""
+    texts = dict(row["attributes"] or {})
+    numbers = dict(row["values"] or {})
+    if row["severity"] is not None:
+        texts["severity"] = row["severity"]
+    if row["confirmed"] is not None:
+        numbers["confirmed"] = float(row["confirmed"])
+    return texts, numbers
+
+
+def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
+    """Return the records that the value is from: one of them, unless it is computed from all."""
+
+    def value(row: Row) -> float:
+        return 1.0 if metric.field is None else float(row["values"][metric.field])
+
+    if len(rows) < 2:  # noqa: PLR2004
+        return rows
+    match metric.aggregate:
+        case "last":
+            return [max(rows, key=lambda row: (row["time"], row["tiebreak"]))]
+        case "first":
+            return [min(rows, key=lambda row: (row["time"], row["tiebreak"]))]
+        case "any" | "happened" | "max":
+            return [max(rows, key=value)]
+        case "all" | "min":
+            return [min(rows, key=value)]
+        case "sum" | "mean" | "count":
+            return rows
+
+
+def _span(microseconds: int) -> timedelta:
+    return timedelta(microseconds=microseconds)
