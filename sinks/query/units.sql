@@ -48,12 +48,16 @@ late AS MATERIALIZED (
     WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ since }}
 ),
 late_exposures AS (
-    -- A row is an exposure that would have opened a window, had it come in time.
+    -- A row is an exposure that would have opened a window in the test, had it come in time.
     FROM late
     WHERE kind = 'exposure' AND NOT EXISTS (
         FROM closed
         WHERE (closed.unit_id, closed.variation) = (late.unit_id, late.variation)
             AND late.event_time >= window_start AND late.event_time < window_end
+    ) AND NOT EXISTS (
+        FROM source.states
+        WHERE states.contract_version = late.contract_version AND states.state IS DISTINCT FROM 'ab'
+            AND late.event_time >= states.since AND late.event_time < states.until
     )
 ),
 unclosed AS MATERIALIZED (

@@ -109,6 +109,17 @@ def test_the_unit_view_counts_late_records_once(tmp_path):
     assert play.ask("SELECT outcomes FROM facts WHERE unit_id = 'late outcome'") == [(0,)]
 
 
+def test_the_unit_view_has_a_late_unit_that_was_also_in_the_canary(tmp_path):
+    play = Play(tmp_path, states=[("canary", 0), ("ab", 1)])
+    play.call(4, "later", "control")
+    play.work()
+    play.call(0.5, "canary only", "control")
+    play.call(0.5, "both", "control", rate=0)
+    play.call(1.5, "both", "control", rate=1)
+    play.work()
+    assert play.ask("SELECT unit_id, solved FROM units_route WHERE unit_id <> 'later'") == [("both", 1)]
+
+
 @pytest.mark.parametrize("is_ramp", [True, False])
 def test_the_query_of_a_readout_gives_its_figures(tmp_path, is_ramp):
     play = played(tmp_path, 1) if is_ramp else Play(tmp_path, metrics=METRICS)
