@@ -1,10 +1,10 @@
 """How one unit counts in the readout, by the code that selects the readout's units."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cached_property
+from functools import cache, cached_property
 from typing import NamedTuple, Self
 
 import duckdb
@@ -109,8 +109,7 @@ class UnitEntry:
 
     def is_from_outage(self, time: datetime) -> bool:
         """Return whether a record of the unit is from an outage, or follows a call during one."""
-        microseconds = to_microseconds(time)
-        return any(since <= microseconds < until for since, until in self._outages)
+        return _is_during(to_microseconds(time), self._outages)
 
     def reason_against(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
@@ -124,17 +123,18 @@ class UnitEntry:
         times = [time for name in entries.variations for time in entries.group(name, RELEASE).entered_at]
         return to_datetime(int(min(times))) if times else None
 
-    def _cohorts(self, unit: str | None) -> Iterator[Cohort]:
-        """Yield the comparisons that the unit's variation takes part in."""
-        for candidate in self.population.candidates:
-            if self.variation in {self.population.control, candidate}:
-                yield self.population.cohort(candidate, PHASE, unit)
+    @cached_property
+    def _cohorts(self) -> Callable[[str | None], list[Cohort]]:
+        """Gives the variation's comparisons for a kind of unit, so that their weights and stops are computed once."""
+        population = self.population
+        candidates = [name for name in population.candidates if self.variation in {population.control, name}]
+        return cache(lambda unit: [population.cohort(name, PHASE, unit) for name in candidates])
 
     def _why_left_out(self, cohort: Cohort, metric: Metric, entered_at: int) -> LeftOut | None:
         measured = cohort.measure(metric, so_far=self.population.is_provisional)
-        if any(since <= entered_at < until for since, until in measured.interrupted):
+        if _is_during(entered_at, measured.interrupted):
             return "interrupted"
-        return "uncovered" if any(since <= entered_at < until for since, until in measured.uncovered) else None
+        return "uncovered" if _is_during(entered_at, measured.uncovered) else None
 
     @cached_property
     def _outages(self) -> list[Span]:
@@ -146,3 +146,7 @@ class UnitEntry:
     @cached_property
     def _group(self) -> Group:
         return self.population.groups(self.attribute, self.unit_id)[self.variation or ""]
+
+
+def _is_during(time: int, spans: Iterable[Span]) -> bool:
+    return any(span.contains(np.array(time)) for span in spans)
