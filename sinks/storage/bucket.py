@@ -111,7 +111,7 @@ class BucketStorage:
             for piece in pieces:
                 sink.write(piece)
             check_content(file, sink.size, sink.crc32)
-        return copy.name
+        return self.source(file)
 
     def exists(self, name: str) -> bool:
         with faults("read", f"{self.url}/{name}"), suppress(FileNotFoundError):

@@ -39,7 +39,7 @@ class FileCache:
         self._clock = clock
         self._directory = ""
         self._copies: dict[str, _Copy] = {}  # the latest use last
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
 
     def path(self, name: str) -> Path | None:
         """Return where the file is; None if it is not here."""
@@ -76,10 +76,12 @@ class FileCache:
                     "disk in TMPDIR"
                 ) from error
             raise
-        self.forget(name)
         with self._lock:
-            self._copies[name] = _Copy(path, size, self._clock())
-        self._shrink()
+            if self.path(name) is None:
+                self._copies[name] = _Copy(path, size, self._clock())
+                self._shrink()
+            else:  # another thread was faster, and may be reading its copy
+                path.unlink()
 
     def forget(self, *names: str) -> None:
         """Delete the files that are here."""
