@@ -11,11 +11,11 @@ import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
-from signals.comparison import Comparison
-from signals.detector import HASHES, Stretch
-from signals.detectors import detectors_of
 from signals.entries import ANY_VARIATION, EXPOSED
-from signals.windows import Floats, Sightings, together
+from signals.rules.comparison import Comparison
+from signals.rules.detector import HASHES, TimeRange
+from signals.rules.kinds import detectors_of
+from signals.statistics.windows import Floats, Observations, together
 from sinks.formats.arrays import Booleans, Integers
 
 MetricName = Literal["solved", "cost", "latency"]
@@ -67,7 +67,7 @@ def detector_of(metric: MetricName) -> Comparison:
     return detector
 
 
-def traffic(release: Release, length: int, rng: np.random.Generator) -> Sightings:
+def traffic(release: Release, length: int, rng: np.random.Generator) -> Observations:
     """Return the exposures of a release, and outcomes without a flag for 90% of them, 5 minutes later at the median."""
     time = np.sort(rng.integers(0, length, rng.poisson(release.per_minute * length / MINUTE * 20 / 11)))
     time = time[rng.random(len(time)) < 0.55 + 0.45 * np.sin(2 * np.pi * (time / DAY + rng.random()))]
@@ -82,8 +82,8 @@ def traffic(release: Release, length: int, rng: np.random.Generator) -> Sighting
     slowness = np.where(is_candidate, np.where(is_bad, release.bad_delay, release.good_delay), 1)
     delay = (5 * MINUTE * rng.lognormal(0, 1, len(time)) * slowness).astype(np.int64)
     unit = rng.integers(0, HASHES, users)[user]
-    exposures = Sightings(time, unit, np.where(is_candidate, 0, 1), np.full(len(time), EXPOSED))
-    outcomes = Sightings(time + delay, unit, np.full(len(time), ANY_VARIATION), value)
+    exposures = Observations(time, unit, np.where(is_candidate, 0, 1), np.full(len(time), EXPOSED))
+    outcomes = Observations(time + delay, unit, np.full(len(time), ANY_VARIATION), value)
     return together([exposures, outcomes.at(rng.random(len(time)) < 0.9)])
 
 
@@ -107,8 +107,8 @@ def _values(
 def fires(release: Release, rng: np.random.Generator, length: int = _DAYS * DAY) -> bool:
     """Return whether the rule fires in a release: with a look every five minutes at first, and then every hour."""
     detector, seen = detector_of(release.metric), traffic(release, length, rng)
-    early = detector.watch(seen.at(seen.time < 4 * HOUR), Stretch(0, 4 * HOUR))
-    whole = _Hourly(detector.contract, detector.name, detector.rule).watch(seen, Stretch(0, length))
+    early = detector.watch(seen.at(seen.time < 4 * HOUR), TimeRange(0, 4 * HOUR))
+    whole = _Hourly(detector.contract, detector.name, detector.rule).watch(seen, TimeRange(0, length))
     return any(watch.closeness.max() >= 1 for watch in (*early, *whole))
 
 
@@ -119,7 +119,7 @@ class _Hourly(Comparison):
 def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
     """Return the hours from the onset of harm to its signal, with a look every five minutes; infinite after 2 days."""
     detector, seen = detector_of(release.metric), traffic(release, release.onset + _PATIENCE, rng)
-    stretch = Stretch(0, 0)
+    stretch = TimeRange(0, 0)
     for until in [*range(DAY, release.onset + 1, DAY), *range(release.onset, release.onset + _PATIENCE + 1, 6 * HOUR)]:
         recent = seen.at((seen.time >= stretch.until - detector.reach) & (seen.time < until))
         stretch = stretch._replace(since=stretch.until, until=until)

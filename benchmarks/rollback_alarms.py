@@ -11,11 +11,11 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import DAY, HOUR, MINUTE
-from signals.detector import Stretch
-from signals.detectors import detectors_of
-from signals.missing_telemetry import silences
-from signals.spans import SLOWLY, Look, Spans, judged, mean_spans, spans
-from signals.windows import STEP, Sightings
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from signals.rules.missing_telemetry import silences
+from signals.statistics.spans import SLOW_STEP, Look, Spans, judged, mean_spans, spans
+from signals.statistics.windows import STEP, Observations
 from tests.signals.traffic import contract_with
 
 Values = npt.NDArray[np.float64]
@@ -83,10 +83,11 @@ def _rate(true: float, allowed: float) -> Callable[[np.random.Generator, float],
 
 def _mean(rng: np.random.Generator, days: float) -> bool:
     """Simulate rules that allow a mean from 0.75 to 1.1, when it is 0.9 and 1 % of the units have half of the sum."""
-    traffic = _traffic(rng, days).reshape(3, -1, SLOWLY // STEP).sum(axis=-1)
+    traffic = _traffic(rng, days).reshape(3, -1, SLOW_STEP // STEP).sum(axis=-1)
     found = _mean_spans(rng, rng.poisson(_UNITS * STEP / _WINDOW * traffic))
     return any(
-        bool(_fires(found, bound, SLOWLY, is_upper=is_upper).any()) for bound, is_upper in ((1.1, True), (0.75, False))
+        bool(_fires(found, bound, SLOW_STEP, is_upper=is_upper).any())
+        for bound, is_upper in ((1.1, True), (0.75, False))
     )
 
 
@@ -97,7 +98,7 @@ def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float =
     squares = [factor * total * mean * 1.25 for total, mean in zip(sums, (0.45, 45), strict=True)]
     weights = (units.astype(float), sums[0], squares[0], sums[1], squares[1])
     lengths = spans(_WINDOW)
-    found = np.array([[_sliding(each, length, SLOWLY) for length in lengths] for each in weights])
+    found = np.array([[_sliding(each, length, SLOW_STEP) for length in lengths] for each in weights])
     return mean_spans(np.array(lengths), found)
 
 
@@ -119,8 +120,8 @@ def _segment(rng: np.random.Generator, days: float) -> bool:
     count = int(rng.uniform(1_000, 50_000))
     time = np.sort(rng.integers(0, int(days * DAY), count))
     variation = (rng.random(count) < 0.5).astype(np.int64)  # the candidate, then control
-    units = Sightings(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
-    return any(bool((each.closeness >= 1).any()) for each in _SEGMENT_HARM.watch(units, Stretch(0, int(days * DAY))))
+    units = Observations(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
+    return any(bool((each.closeness >= 1).any()) for each in _SEGMENT_HARM.watch(units, TimeRange(0, int(days * DAY))))
 
 
 RULES: Final[dict[str, Callable[[np.random.Generator, float], bool]]] = {
@@ -154,10 +155,10 @@ def minutes_to_signal(after: float, units: int, *, runs: int = 1_000, seed: int 
 def minutes_to_dear(units: int, *, runs: int = 1_000, seed: int = 1) -> Values:
     """Return how many minutes after each call begins to cost twice as much that is beyond chance, as above."""
     rng = np.random.default_rng(seed)
-    before, steps = (hours * HOUR // SLOWLY for hours in (5, 13))
-    counts = rng.poisson(units * SLOWLY / _WINDOW, (runs, steps))
+    before, steps = (hours * HOUR // SLOW_STEP for hours in (5, 13))
+    counts = rng.poisson(units * SLOW_STEP / _WINDOW, (runs, steps))
     found = _mean_spans(rng, counts, np.where(np.arange(steps) < before, 1.0, 2.0))
-    return _minutes(_fires(found, 1.1, SLOWLY)[:, before:], SLOWLY)
+    return _minutes(_fires(found, 1.1, SLOW_STEP)[:, before:], SLOW_STEP)
 
 
 def _minutes(fires: npt.NDArray[np.bool_], stride: int) -> Values:

@@ -24,15 +24,15 @@ from pipeline.clock import Clock
 from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from pipeline.write.producer import OutgoingRecord, deliver
-from signals.comparison_evaluator import ComparisonEvaluator
-from signals.evaluator import Evaluator
+from signals.evaluation.comparisons import ComparisonEvaluator
+from signals.evaluation.hourly import SegmentEvaluator
+from signals.evaluation.windows import Evaluator
 from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
-from signals.segment_evaluator import SegmentEvaluator
-from signals.segment_harm import HISTORY, SegmentHarm
-from signals.severe_issue import severe_issues
+from signals.rules.segment_harm import HISTORY, SegmentHarm
+from signals.rules.severe_issue import severe_issues
 from signals.signal import Scope, Signal
+from signals.statistics.windows import STEP, Observations
 from signals.store import SignalStore
-from signals.windows import STEP, Sightings
 from sinks.query.snapshot import active_flags
 from sinks.storage import Storage
 
@@ -239,7 +239,7 @@ class Signaller:
         least_pause = 0 if self._waiting else INTERVAL
         self._segment_rules.due_at = self._clock.mono() + max(pause, least_pause)
 
-    def _read_units(self, detector: SegmentHarm) -> Sightings:
+    def _read_units(self, detector: SegmentHarm) -> Observations:
         since = (self._evaluator.read_through or 0) - HISTORY - detector.metric.window_us
         return detector.units(self._settings.lake, None, max(since, 0))
 

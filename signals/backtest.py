@@ -16,12 +16,12 @@ import pyarrow.compute as pc
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
-from signals.comparison import Comparison
-from signals.detector import WATCHED, Detector, Stretch, Watch
-from signals.recent import PLENTY, sampled
-from signals.segment_harm import SegmentHarm
+from signals.evaluation.recent import MAX_EVENTS, sampled
+from signals.rules.comparison import Comparison
+from signals.rules.detector import WATCHED, Detector, TimeRange, Watch
+from signals.rules.segment_harm import SegmentHarm
+from signals.statistics.windows import STEP, Floats, Observations, together
 from signals.store import SignalStore
-from signals.windows import STEP, Floats, Sightings, together
 from sinks.committing.lineage import read_lake
 from sinks.formats.arrays import Integers
 from sinks.query.snapshot import take_snapshot
@@ -46,18 +46,18 @@ class History:
     until: int
     """The end of the last window: up to then the rules were judged, or events came."""
     events: int
-    seen: Mapping[str, Sightings]
+    seen: Mapping[str, Observations]
     """By the name of a rule: what it needs of the events."""
 
-    def judged_by(self, detector: Detector[Any]) -> tuple[Sightings, Stretch]:
+    def judged_by(self, detector: Detector[Any]) -> tuple[Observations, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
         seen = self.seen[detector.name]
         one_in = 1
         if isinstance(detector, Comparison):
             at_once = len(seen) * min(detector.reach / (self.until - self.since), 1)
-            one_in = max(math.ceil(at_once / PLENTY), 1)
+            one_in = max(math.ceil(at_once / MAX_EVENTS), 1)
             seen = sampled(seen, one_in)
-        return seen, Stretch(self.since, self.until, one_in=one_in)
+        return seen, TimeRange(self.since, self.until, one_in=one_in)
 
     def watches(self, detector: Detector[Any]) -> list[Watch]:
         """Return what a rule sees of the whole flag, or of each variation that had traffic."""
@@ -78,7 +78,7 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     `version` is that of the flag's latest contract in the lake.
     """
     flag_key = detectors[0].contract.flag_key
-    parts: dict[str, list[Sightings]] = {detector.name: [] for detector in detectors}
+    parts: dict[str, list[Observations]] = {detector.name: [] for detector in detectors}
     first, last, events = until, since, 0
     with closing(connect(lake, flag=flag_key, flag_views=False)) as connection:
         try:
@@ -86,7 +86,7 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
                 times = pc.min_max(table["event_time"].cast(pa.int64())).as_py()
                 first, last, events = min(first, times["min"]), max(last, times["max"]), events + len(table)
                 for detector in detectors:
-                    parts[detector.name].append(detector.sightings(table))
+                    parts[detector.name].append(detector.observe(table))
             readers = [detector for detector in detectors if detector.reads_tables]
             for table in _read(connection, "unit_events", since, until) if readers else ():
                 for detector in readers:

@@ -11,9 +11,9 @@ import numpy as np
 from contracts.aggregates import traits
 from contracts.durations import DAY, MINUTE
 from contracts.flags import ALLOWED_EARLINESS, Metric
-from signals.detector import HASHES
 from signals.readings import is_in_window
-from signals.windows import NEVER, Floats, Sightings, aggregates_so_far, tiebreaks
+from signals.rules.detector import HASHES
+from signals.statistics.windows import NEVER, Floats, Observations, aggregates_so_far, tiebreaks
 from sinks.formats.arrays import Integers, is_first
 
 EXPOSED: Final = np.nan
@@ -66,7 +66,7 @@ def may_wait(metric: Metric) -> bool:
     return _is_bad_without_event(metric) or _improves_with_events(metric)
 
 
-def entries_of(seen: Sightings, metric: Metric) -> Entries:
+def entries_of(seen: Observations, metric: Metric) -> Entries:
     """Return the entries of exposures, with the values of the readings that follow them."""
     seen = _in_order(seen)
     starts = _entering_rows(seen, metric)
@@ -100,7 +100,7 @@ def entries_of(seen: Sightings, metric: Metric) -> Entries:
     return Entries(entered.time, entered.variation, wait, entry[order], value[order], since[order], until[order])
 
 
-def _in_order(seen: Sightings) -> Sightings:
+def _in_order(seen: Observations) -> Observations:
     """Return the events by unit and time, without copies. Readings follow an exposure whose clock is a little ahead."""
     is_exposure = np.isnan(seen.value)
     time = seen.time - is_exposure * ALLOWED_EARLINESS
@@ -109,7 +109,7 @@ def _in_order(seen: Sightings) -> Sightings:
     return seen.at(order[is_first(seen.unit[order], time[order], tiebreak[order])])
 
 
-def _entering_rows(seen: Sightings, metric: Metric) -> Integers:
+def _entering_rows(seen: Observations, metric: Metric) -> Integers:
     """Return the row of each unit's first exposure in each period. Periods begin at another time for each unit.
 
     An entry ends the window of the one before. So it is left out if the metric needs the rest of that window.
@@ -126,7 +126,7 @@ def _entering_rows(seen: Sightings, metric: Metric) -> Integers:
     return rows
 
 
-def _readings_by_entry(seen: Sightings, starts: Integers, metric: Metric) -> tuple[Integers, Sightings]:
+def _readings_by_entry(seen: Observations, starts: Integers, metric: Metric) -> tuple[Integers, Observations]:
     """Return the readings that count, by entry and time, and the number of the entry of each."""
     entry_of_row = np.full(len(seen), -1)
     entry_of_row[starts] = np.arange(len(starts))

@@ -7,9 +7,9 @@ from typing import Any, Final
 from contracts.durations import DAY
 from contracts.times import format_time
 from signals.backtest import backtest, latest_contract, read_history
-from signals.detector import Detector
-from signals.detectors import detectors_of
-from signals.severe_issue import SevereIssue
+from signals.rules.detector import Detector
+from signals.rules.kinds import detectors_of
+from signals.rules.severe_issue import SevereIssue
 from signals.signal import Signal
 from sinks.query.sql_text import literal
 from sinks.views import reading

@@ -5,7 +5,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import Metric
-from signals.windows import Floats
+from signals.statistics.windows import Floats
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, meet
 from sinks.query.conditions import meets
 from sinks.query.sql_text import literal

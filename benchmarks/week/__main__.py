@@ -24,12 +24,12 @@ from pipeline.clock import Clock
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.settings import Settings
 from pipeline.signaller import Signaller
-from signals.evaluator import Evaluator
-from signals.segment_evaluator import SegmentEvaluator
-from signals.segment_harm import SegmentHarm
+from signals.evaluation.hourly import SegmentEvaluator
+from signals.evaluation.windows import Evaluator
+from signals.rules.segment_harm import SegmentHarm
 from signals.signal import Signal
+from signals.statistics.windows import Observations
 from signals.store import SignalStore
-from signals.windows import Sightings
 from sinks.committing.contract_store import ContractStore
 from tests.signals.lakes import PARTITIONS, Lake
 
@@ -101,7 +101,7 @@ class _Workers:
             for _ in self._segments.evaluate(contract, self._evaluator.read_through):
                 pass
 
-    def _units(self, detector: SegmentHarm) -> Sightings:
+    def _units(self, detector: SegmentHarm) -> Observations:
         units = self._found[detector.contract.flag_key].enterprise
         return units.at(units.time < self._clock.at)
 

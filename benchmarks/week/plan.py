@@ -11,7 +11,7 @@ import pyarrow as pa
 from benchmarks.open_events import event_table
 from contracts.columns import EVENT, utf8
 from contracts.durations import HOUR, MINUTE
-from signals.windows import Sightings
+from signals.statistics.windows import Observations
 
 Numbers = npt.NDArray[np.float64]
 
@@ -178,7 +178,7 @@ class Traffic:
 
     events: pa.Table
     """With the columns of `EVENT` that rules read; `record_time` is when each was published."""
-    enterprise: Sightings
+    enterprise: Observations
     """The enterprise units, and whether each was resolved."""
 
 
@@ -223,7 +223,7 @@ def traffic(flag: Flag, rng: np.random.Generator, hours: float) -> Traffic:
     outcomes = _events("outcome", time + 5_000_000, int(flag.late * MINUTE), event="done", values=readings, **units)
     found = [exposures, outcomes.filter(pa.array(harmed("outcomes", 0) == 0)), *_reports(flag)]
     number = np.searchsorted(["candidate", "control", "fallback"], variation.astype(str))
-    enterprise = Sightings(time, np.arange(count), number, resolved.astype(np.float64)).at(is_enterprise)
+    enterprise = Observations(time, np.arange(count), number, resolved.astype(np.float64)).at(is_enterprise)
     return Traffic(pa.concat_tables(found), enterprise)
 
 

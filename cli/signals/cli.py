@@ -19,8 +19,8 @@ from pipeline.flag_directory import flag_files
 from pipeline.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history
-from signals.detectors import detectors_of
 from signals.explanation import explanation
+from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import Acknowledgement, SignalStore
 from sinks.committing.lineage import read_lake

@@ -14,10 +14,10 @@ from contracts.lookalikes import most_alike
 from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
-from signals.detector import LEAST_UNITS
-from signals.detectors import detectors_of
-from signals.fallbacks import is_answered, is_familiar
-from signals.rates import is_set
+from signals.rules.detector import LEAST_UNITS
+from signals.rules.fallbacks import is_answered, is_familiar
+from signals.rules.kinds import detectors_of
+from signals.rules.thresholds import is_set
 from sinks.formats.arrays import Coded, times
 
 NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many

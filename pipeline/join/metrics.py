@@ -16,8 +16,8 @@ import pyarrow as pa
 
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
-from sinks.formats.aggregating import Numbers, aggregate_by
 from sinks.formats.arrays import Coded, Integers, entries, is_shared, meet, offsets, times
+from sinks.unit_values.aggregating import Numbers, aggregate_by
 
 OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The columns that metrics need of outcomes."""

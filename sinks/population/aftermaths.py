@@ -7,8 +7,8 @@ import numpy as np
 
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.pairs import Events
 from sinks.population.traffic import ALWAYS
+from sinks.unit_values.pairs import Events
 
 
 @dataclass(frozen=True, slots=True)

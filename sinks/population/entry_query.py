@@ -14,10 +14,7 @@ import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
 from sinks.population.aftermaths import Aftermaths
-from sinks.population.entering import AT_ENTRY, Entering, count_members, describe_calls
 from sinks.population.history import History
-from sinks.population.measuring import measure
-from sinks.population.pairs import number_units
 from sinks.population.progress import Meter, Progress, no_progress
 from sinks.population.routes import reported_routes
 from sinks.population.single_calls import interchangeable_versions
@@ -27,6 +24,9 @@ from sinks.query.metrics import Column, EventName, Source, sources_of
 from sinks.query.session import with_threads
 from sinks.query.templates import render
 from sinks.query.together import together
+from sinks.unit_values.entering import AT_ENTRY, Entering, count_members, describe_calls
+from sinks.unit_values.measuring import measure
+from sinks.unit_values.pairs import number_units
 
 _SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
 

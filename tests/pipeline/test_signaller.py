@@ -10,8 +10,8 @@ from contracts.flags import ContractBook, load_contract
 from pipeline.settings import Settings
 from pipeline.signaller import Signaller
 from signals.rule_progress import read_progress
-from signals.segment_harm import SegmentHarm
-from signals.windows import together
+from signals.rules.segment_harm import SegmentHarm
+from signals.statistics.windows import together
 from tests.signals.lakes import PARTITIONS, Lake
 from tests.signals.test_episodes import FALLBACKS, during
 from tests.signals.traffic import MINUTE, START, contract_with, traffic

@@ -23,8 +23,8 @@ from operations.results.export import Destination, export_flag
 from pipeline.settings import describe
 from pipeline.telemetry.metrics import METRICS
 from signals.backtest import backtest, read_history
-from signals.detectors import detectors_of
 from signals.explanation import explanation
+from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from sinks.formats.tables import TABLES
 from sinks.views import connect

@@ -12,14 +12,14 @@ from benchmarks.comparison_alarms import FLAG, Release, detector_of, fires, hour
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from signals.backtest import backtest, read_history
-from signals.comparison_evaluator import ComparisonEvaluator
-from signals.detector import Stretch
-from signals.detectors import detectors_of
 from signals.entries import ANY_VARIATION, EXPOSED, entries_of
+from signals.evaluation.comparisons import ComparisonEvaluator
+from signals.evaluation.recent import RecentEvents
 from signals.explanation import explanation
-from signals.recent import RecentEvents
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from signals.statistics.windows import Observations, together
 from signals.store import SignalStore
-from signals.windows import Sightings, together
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
@@ -32,7 +32,7 @@ def rng(seed=1):
 
 
 def signals_of(detector, seen, until):
-    return [*{signal.id: signal for signal in detector.episodes(seen, Stretch(0, until), {})}.values()]
+    return [*{signal.id: signal for signal in detector.episodes(seen, TimeRange(0, until), {})}.values()]
 
 
 @pytest.mark.parametrize("metric", ["solved", "cost", "latency"])
@@ -71,8 +71,8 @@ def purchases(candidate_delay, candidate_share=0.5):
     unit = np.arange(20_000)
     time, variation = unit * (2 * DAY // len(unit)), unit % 2
     buys = rng().random(len(unit)) < np.where(variation == 0, candidate_share, 0.5)
-    bought = Sightings(time + np.where(variation == 0, candidate_delay, MINUTE), unit, variation, np.ones(len(unit)))
-    return together([Sightings(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
+    bought = Observations(time + np.where(variation == 0, candidate_delay, MINUTE), unit, variation, np.ones(len(unit)))
+    return together([Observations(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
 
 
 def test_where_no_event_is_the_bad_value_the_rule_waits_for_the_window():
@@ -111,7 +111,7 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
         (6 * MINUTE, 2, ANY_VARIATION, 100),  # never exposed
         (9 * MINUTE, 3, 1, EXPOSED),
     ]
-    entries = entries_of(Sightings(*map(np.array, zip(*rows, strict=True))), detector_of("cost").metric)
+    entries = entries_of(Observations(*map(np.array, zip(*rows, strict=True))), detector_of("cost").metric)
     everyone = entries.between(0, DAY)
     np.testing.assert_equal(entries.values(everyone, 15 * MINUTE), [np.nan, np.nan])
     np.testing.assert_equal(entries.values(everyone, 2 * DAY), [3, np.nan])
@@ -122,7 +122,7 @@ def test_a_unit_that_returns_keeps_the_whole_window_of_a_retention_metric():
     metric = load_contract(FLAG.replace("  rollbackWhen:", f"    back: {retention}"), "f").metric("back")
     unit = rng().integers(0, 2**31, 100)
     visits = [(0, EXPOSED), (MINUTE, 1.0), (5 * DAY, EXPOSED), (5 * DAY + MINUTE, 1.0)]
-    seen = [Sightings(np.full(100, time), unit, np.zeros(100, int), np.full(100, value)) for time, value in visits]
+    seen = [Observations(np.full(100, time), unit, np.zeros(100, int), np.full(100, value)) for time, value in visits]
     entries = entries_of(together(seen), metric)
     assert entries.values(entries.between(0, 7 * DAY), 7 * DAY).tolist() == [1] * 100
 
@@ -134,7 +134,7 @@ def test_only_units_that_were_assigned_at_random_are_compared():
     exposures = events(
         kind="exposure", event="x", unit_id="u", variation="control", event_time=times, segments=segments
     )
-    assert detector.sightings(pa.table(exposures)).time.tolist() == [START, START + 1]
+    assert detector.observe(pa.table(exposures)).time.tolist() == [START, START + 1]
 
 
 class Workers:
@@ -219,6 +219,6 @@ def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_pat
 
 def test_the_last_of_two_outcomes_of_one_time_is_not_the_greater():
     unit, zeros = np.arange(2_000), np.zeros(2_000, np.int64)
-    seen = together([Sightings(zeros + MINUTE, unit, zeros, zeros + value) for value in (EXPOSED, 0.0, 1.0)])
+    seen = together([Observations(zeros + MINUTE, unit, zeros, zeros + value) for value in (EXPOSED, 0.0, 1.0)])
     entries = entries_of(seen, replace(detector_of("solved").metric, aggregate="last"))
     assert 0.45 < entries.values(entries.between(0, DAY), 2 * DAY).mean() < 0.55

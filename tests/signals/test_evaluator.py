@@ -7,14 +7,14 @@ import pyarrow as pa
 import pytest
 
 from contracts.flags import Contract
-from signals.detector import Stretch
-from signals.detectors import detectors_of
-from signals.evaluator import Evaluator
-from signals.recent import RecentEvents
-from signals.segment_evaluator import SegmentEvaluator
+from signals.evaluation.hourly import SegmentEvaluator
+from signals.evaluation.recent import RecentEvents
+from signals.evaluation.windows import Evaluator
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
 from signals.signal import Signal
+from signals.statistics.windows import Observations, together
 from signals.store import SignalStore
-from signals.windows import Sightings, together
 from tests.signals.lakes import PARTITIONS, Lake
 from tests.signals.test_rules import HARM, RULES, harmful
 from tests.signals.traffic import MINUTE, START, contract_with, published_late, traffic
@@ -37,7 +37,7 @@ def signals_of(
     events: pa.Table = EVENTS,
     end: int = END,
     contract: Contract = CONTRACT,
-    units: Sightings = together([]),  # noqa: B008 - there are none
+    units: Observations = together([]),  # noqa: B008 - there are none
 ) -> list[Signal]:
     """Return the signals of workers that die at random; their partitions then wait for the next worker.
 
@@ -100,7 +100,7 @@ def test_harm_to_a_segment_is_raised_once_at_a_full_hour() -> None:
     """None of the candidate's units was resolved on the day before, and all of control's."""
     contract = contract_with("harm: {attribute: plan, segments: [enterprise], metric: resolved, worseBy: 0.05}")
     row = np.arange(2_000)
-    units = Sightings(START - 600 * MINUTE + row * MINUTE // 4, row, row % 2, row % 2 * 1.0)
+    units = Observations(START - 600 * MINUTE + row * MINUTE // 4, row, row % 2, row % 2 * 1.0)
     [signal] = signals_of(None, contract=contract, units=units)
     assert (signal.time, signal.variation, signal.segment) == (START, "candidate", "plan=enterprise")
 
@@ -114,7 +114,7 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
         recent = RecentEvents(lake.storage, most)
         seen = recent.read([*lake.manifests()], DETECTORS, START)[FALLBACKS]
         one_in = recent.one_in[CONTRACT.flag_key]
-        found = {each.variation: each for each in FALLBACKS.watch(seen, Stretch(START, END, one_in=one_in))}
+        found = {each.variation: each for each in FALLBACKS.watch(seen, TimeRange(START, END, one_in=one_in))}
         numbers = found["candidate"].numbers
         shares.append((one_in, numbers["units"][-1], numbers["share"][-1]))
     (all_, units, share), (some, scaled, estimate) = shares

@@ -12,8 +12,8 @@ import pytest
 
 from contracts.aggregates import AGGREGATES, traits
 from contracts.flags import Contract
-from signals.detector import Stretch
-from signals.detectors import detectors_of
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
 from sinks.committing.lineage import open_lake
 from sinks.query.unit_views import units_query
 from sinks.storage import LocalStorage
@@ -120,7 +120,7 @@ def test_rules_and_their_queries_count_what_readouts_count(rule: str, answered: 
     if name.endswith("_proportion"):
         values = [float(value > 0.4 if side == "above" else value < 0.4) for value in values]
     [detector] = [each for each in detectors_of(answered.contract) if each.name == rule]
-    watches = detector.watch(detector.sightings(answered.events), Stretch(NOON + HOUR, NOON + 2 * HOUR))
+    watches = detector.watch(detector.observe(answered.events), TimeRange(NOON + HOUR, NOON + 2 * HOUR))
     [watched] = [each for each in watches if each.variation == "control"]
     numbers = {key: each[-1] for key, each in watched.numbers.items()}
     assert (numbers["units"], numbers.get("mean", numbers.get("share"))) == (len(values), pytest.approx(fmean(values)))

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from contracts.flags import load_contract
-from signals.detectors import detectors_of
+from signals.rules.kinds import detectors_of
 from tests.signals.test_rules import signals_of
 from tests.signals.traffic import MINUTE, START, contract_with, events
 

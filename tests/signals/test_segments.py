@@ -7,11 +7,11 @@ from pathlib import Path
 import numpy as np
 
 from contracts.flags import Contract, load_contract
-from signals.detector import Stretch
-from signals.detectors import detectors_of
-from signals.segment_harm import LOOK
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from signals.rules.segment_harm import LOOK
 from signals.signal import Scope, Signal
-from signals.windows import Sightings
+from signals.statistics.windows import Observations
 from tests.readout.lakes import BEGIN, FLAG, Unit, experiment, written
 
 RULES = """\
@@ -25,7 +25,7 @@ START = round(BEGIN.timestamp()) * 1_000_000
 def signals(lake: Path, contract: Contract, looks: int) -> list[Signal]:
     """Return the signals of the first days, as they were in the end."""
     [detector] = detectors_of(contract)
-    changes = detector.episodes(detector.units(str(lake)), Stretch(START, START + (looks - 1) * LOOK), {})
+    changes = detector.episodes(detector.units(str(lake)), TimeRange(START, START + (looks - 1) * LOOK), {})
     return [*{signal.id: signal for signal in changes}.values()]
 
 
@@ -53,19 +53,19 @@ def test_a_metric_is_compared_before_its_window_has_ended(tmp_path: Path) -> Non
     assert [signal.segment for signal in signals(lake, contract, 10 * 24)] == ["plan=enterprise"]
 
 
-def harmed_for_a_day() -> Sightings:
+def harmed_for_a_day() -> Observations:
     """Return two weeks with 40 units an hour. After ten days, 10 % of the candidates are resolved in place of 65 %."""
     count, rng = 14 * 24 * 40, np.random.default_rng(1)
     time = START + np.arange(count) * LOOK // 40
     variation = np.arange(count) % 2  # the candidate, then control
     is_harmed = (time >= START + 10 * DAY) & (time < START + 11 * DAY) & (variation == 0)
     resolved = (rng.random(count) < np.where(is_harmed, 0.1, 0.65)) * 1.0
-    return Sightings(time, np.arange(count), variation, resolved)
+    return Observations(time, np.arange(count), variation, resolved)
 
 
 def test_older_units_hide_neither_new_harm_nor_its_end() -> None:
     [detector] = detectors_of(load_contract(FLAG + RULES, "answers.yaml"))
-    _, signal = detector.episodes(harmed_for_a_day(), Stretch(START, START + 14 * DAY), {})
+    _, signal = detector.episodes(harmed_for_a_day(), TimeRange(START, START + 14 * DAY), {})
     assert 10 * DAY < signal.time - START < 10.5 * DAY
     assert signal.ended is not None
     assert 11 * DAY < signal.ended - START < 14 * DAY
@@ -76,7 +76,7 @@ def test_one_look_at_a_time_raises_and_ends_a_signal_once() -> None:
     known: dict[Scope, Signal] = {}
     changes = []
     for look in START + np.arange(10 * 24, 14 * 24) * LOOK:
-        for signal in islice(detector.episodes(units, Stretch(look - LOOK, look), known), 3):
+        for signal in islice(detector.episodes(units, TimeRange(look - LOOK, look), known), 3):
             known[signal.scope] = signal
             changes.append(signal.ended is None)
     assert changes == [True, False]

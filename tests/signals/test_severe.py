@@ -6,9 +6,9 @@ from pathlib import Path
 
 from cli.signals import terminal
 from readout.web.signals import signal_page
-from signals.detectors import detectors_of
 from signals.explanation import explanation
-from signals.severe_issue import severe_issues
+from signals.rules.kinds import detectors_of
+from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from contracts.flags import load_contract
-from signals.detector import Stretch
-from signals.detectors import detectors_of
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
 from tests.signals.traffic import MINUTE, START, contract_with, traffic
 
 FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, minimumUnits: 100}")
@@ -13,7 +13,7 @@ FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, min
 
 def signals_of(contract, events):
     [detector] = detectors_of(contract)
-    changes = detector.episodes(detector.sightings(events), Stretch(START, START + 60 * MINUTE), {})
+    changes = detector.episodes(detector.observe(events), TimeRange(START, START + 60 * MINUTE), {})
     return [signal for signal in {each.id: each for each in changes}.values() if signal.variation == "candidate"]
 
 

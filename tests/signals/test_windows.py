@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from signals.windows import STEP, Sightings, by_unit, counted, each_once, surprise, units_seen
+from signals.statistics.windows import STEP, Observations, by_unit, counted, each_once, surprise, units_seen
 
 AGGREGATES = {
     "any": any,
@@ -44,7 +44,7 @@ def expected(seen: Sequence[tuple[int, int, int, int]], aggregate: str, end: int
 def test_a_window_counts_each_unit_once(seconds: list[tuple[int, int, int, int]], aggregate: str) -> None:
     seen = [(second * 500_000, unit, variation, value) for second, unit, variation, value in seconds]
     columns = np.array(seen, np.int64).reshape(-1, 4).T
-    events = Sightings(columns[0], columns[1], columns[2], columns[3].astype(float))
+    events = Observations(columns[0], columns[1], columns[2], columns[3].astype(float))
     latest, until = units_seen(by_unit(events), WINDOW, aggregate)
     windows = np.arange(1, 21) * STEP
     units = counted(latest, until, None, 2, windows)
@@ -69,6 +69,6 @@ def test_the_surprise_is_the_logarithm_of_the_binomial_tail(units: int, affected
 @pytest.mark.parametrize("values", [(0.0, 1.0), (120.0, 4_000.0)])
 def test_the_order_of_events_of_one_time_favours_no_value(values):
     unit = np.repeat(np.arange(2_000), 4)
-    seen = each_once(Sightings(np.full(8_000, STEP), unit, np.zeros(8_000, np.int64), np.tile(values, 4_000)))
+    seen = each_once(Observations(np.full(8_000, STEP), unit, np.zeros(8_000, np.int64), np.tile(values, 4_000)))
     assert len(seen) == 4_000
     assert 0.45 < np.mean(seen.value[1::2] == values[1]) < 0.55

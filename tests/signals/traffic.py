@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.flags import Contract, load_contract
-from signals.detector import WATCHED
+from signals.rules.detector import WATCHED
 from tests.contracts.records import EXAMPLE
 
 MINUTE: Final = 60_000_000

@@ -15,8 +15,8 @@ from readout.lake import observe
 from readout.readout import readout
 from readout.web.page import page
 from signals.backtest import History, backtest, latest_contract, read_history
-from signals.detectors import detectors_of
 from signals.explanation import explanation
+from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.storage import LocalStorage

@@ -13,9 +13,9 @@ import pyarrow.compute as pc
 from contracts.durations import DAY, MINUTE
 from contracts.figures import duration
 from contracts.flag_files import State, TelemetryRule
-from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, events_of, published_at
+from signals.rules.detector import HASHES, LEAST_UNITS, Detector, Scale, TimeRange, Watch, events_of, published_at
 from signals.signal import Signal
-from signals.windows import STEP, Floats, Sightings, together, without_outliers
+from signals.statistics.windows import STEP, Floats, Observations, together, without_outliers
 from sinks.formats.arrays import Booleans, Integers, times
 from sinks.population.silences import SURELY_SOME, has_stopped, is_next_to_none
 
@@ -66,7 +66,7 @@ class MissingTelemetry(Detector[TelemetryRule]):
     def reach(self) -> int:
         return _SEEN * (self.rule.for_ + STEP)
 
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         """Return exposures and outcomes, with how long after the event each was published.
 
         The variation stands for the kind, too: it is the place of the kind in `TELEMETRY` times the number of
@@ -75,11 +75,11 @@ class MissingTelemetry(Detector[TelemetryRule]):
         parts = []
         for place, kind in enumerate(TELEMETRY):
             own = events.filter(pc.equal(events["kind"], kind))
-            seen = self.as_sightings(own, (published_at(own) - times(own["event_time"])).astype(float))
+            seen = self.as_observations(own, (published_at(own) - times(own["event_time"])).astype(float))
             parts.append(replace(seen, variation=seen.variation + place * len(self.contract.variations)))
         return together(parts)
 
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         windows, names = stretch.ends(), sorted(self.contract.variations)
         if not len(windows):
             return
@@ -99,7 +99,7 @@ class MissingTelemetry(Detector[TelemetryRule]):
 
     def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
         """Yield a problem if too few units have exposures, or outcomes, to notice when they stop."""
-        seen, span, usual = without_outliers(self.sightings(events)), self.rule.for_, math.inf
+        seen, span, usual = without_outliers(self.observe(events)), self.rule.for_, math.inf
         for kind in range(len(TELEMETRY)):
             arrived = seen.at(seen.variation // len(self.contract.variations) == kind)
             if len(arrived) and np.ptp(arrived.time) >= span:
@@ -190,7 +190,7 @@ def silences(events: Integers, units: Integers, length: int) -> Iterator[Silence
         yield Silence(variation, np.where(closeness < _SEEN - _SPANS, closeness, 0.0), numbers, is_unassigned)
 
 
-def _arrivals(seen: Sightings, variations: int) -> Sightings:
+def _arrivals(seen: Observations, variations: int) -> Observations:
     """Return the events at the times at which they are expected in Kafka.
 
     Outcomes that always come twelve minutes after they happened are not missing for twelve minutes. What delays the
@@ -206,7 +206,7 @@ def _arrivals(seen: Sightings, variations: int) -> Sightings:
     return replace(seen, time=seen.time + later * is_outcome)
 
 
-def _counted(seen: Sightings, variations: int, windows: Integers, length: int) -> tuple[Integers, Integers]:
+def _counted(seen: Observations, variations: int, windows: Integers, length: int) -> tuple[Integers, Integers]:
     """Return the number of events, and of units, by kind, variation and step, as far as the windows depend on them."""
     stop = int(windows[-1]) // STEP
     steps = len(windows) + _SEEN * length - 1

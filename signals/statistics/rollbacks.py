@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
-from signals.windows import STEP, Floats, Sightings, by_unit, counted, units_seen
+from signals.statistics.windows import STEP, Floats, Observations, by_unit, counted, units_seen
 from sinks.formats.arrays import Booleans, Integers
 from sinks.population.silences import has_stopped
 
@@ -34,13 +34,13 @@ _RESTARTED: Final = 3
 """Units after a pause that show a restart."""
 
 
-def is_rolled_back(seen: Sightings, variation: int, windows: Integers) -> Booleans:
+def is_rolled_back(seen: Observations, variation: int, windows: Integers) -> Booleans:
     """Return at the end of which windows the variation has stopped getting units."""
     seen = by_unit(seen.at((seen.time >= windows[0] - REACH) & (seen.time < windows[-1])))
     return _is_reassigned(seen, variation, windows) | _is_switched_off(seen, variation, windows)
 
 
-def is_abandoned(seen: Sightings, variation: int, times: Integers) -> Booleans:
+def is_abandoned(seen: Observations, variation: int, times: Integers) -> Booleans:
     """Return at which times the variation has had no events for a day, or for an hour although many were expected."""
     own = np.sort(seen.time[seen.variation == variation])
     every = np.sort(seen.time)
@@ -53,7 +53,7 @@ def is_abandoned(seen: Sightings, variation: int, times: Integers) -> Booleans:
     return is_missed | np.equal(count(own, DAY), 0)
 
 
-def restarts(seen: Sightings, variation: int, since: int, until: int) -> Integers:
+def restarts(seen: Observations, variation: int, since: int, until: int) -> Integers:
     """Return the ends of the windows in which the variation got units again after a pause since a time, in µs."""
     windows = np.arange(since // STEP + 1, until // STEP + 1) * STEP
     if not len(windows):
@@ -66,7 +66,7 @@ def restarts(seen: Sightings, variation: int, since: int, until: int) -> Integer
     return windows[np.diff(is_back, prepend=False) & is_back]
 
 
-def _is_reassigned(seen: Sightings, variation: int, windows: Integers) -> Booleans:
+def _is_reassigned(seen: Observations, variation: int, windows: Integers) -> Booleans:
     """Return in which windows the flag has units, but the variation lacks its usual share of them."""
     is_reassigned = np.zeros(len(windows), bool)
     for pause in _PAUSES:
@@ -78,7 +78,7 @@ def _is_reassigned(seen: Sightings, variation: int, windows: Integers) -> Boolea
     return is_reassigned
 
 
-def _is_switched_off(seen: Sightings, variation: int, windows: Integers) -> Booleans:
+def _is_switched_off(seen: Observations, variation: int, windows: Integers) -> Booleans:
     """Return in which windows steady traffic has stopped. Traffic that comes in bursts pauses all the time."""
     minutes = [windows - _SWITCHED_OFF - earlier for earlier in range(MINUTE, _BASELINE // 2, MINUTE)]
     least = np.min([_count_units(seen, variation, MINUTE, ends)[variation] for ends in minutes], axis=0)
@@ -87,7 +87,7 @@ def _is_switched_off(seen: Sightings, variation: int, windows: Integers) -> Bool
     return has_stopped(expected, during)
 
 
-def _count_units(seen: Sightings, variation: int, length: int, windows: Integers) -> Floats:
+def _count_units(seen: Observations, variation: int, length: int, windows: Integers) -> Floats:
     """Return the distinct units by variation, including this one, and by window."""
     variations = int(seen.variation.max(initial=variation)) + 1
     return counted(*units_seen(seen, length, "last"), None, variations, windows)

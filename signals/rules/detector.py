@@ -21,7 +21,7 @@ from contracts.flags import Contract
 from contracts.placement import murmur2_partition
 from contracts.times import format_time
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Scope, Signal, signal_id
-from signals.windows import STEP, Floats, Sightings, together
+from signals.statistics.windows import STEP, Floats, Observations, together
 from sinks.formats.arrays import Booleans, Coded, Integers, times
 from sinks.query.sql_text import literal
 
@@ -42,16 +42,16 @@ LEAST_UNITS: Final = 100
 Rule = TypeVar("Rule", bound=RollbackRule)
 
 
-class Carried(NamedTuple):
+class SavedState(NamedTuple):
     """What a rule that compares with control knows of the units that entered before a time."""
 
     through: int
     """µs."""
     wealth: list[list[float]] | None = None
-    """As in `signals.betting`; None if the rule begins at that time."""
+    """As in `signals.statistics.e_detector`; None if the rule begins at that time."""
 
 
-class Stretch(NamedTuple):
+class TimeRange(NamedTuple):
     """The windows that end after `since` and not after `until`; times are µs."""
 
     since: int
@@ -60,7 +60,7 @@ class Stretch(NamedTuple):
     """When the last signal of a scope has ended: what happened before counts as harmless."""
     one_in: int = 1
     """Of how many units one was seen, chosen at random."""
-    carried: Mapping[Scope, Carried] = MappingProxyType({})
+    carried: Mapping[Scope, SavedState] = MappingProxyType({})
 
     def ends(self, step: int = STEP) -> Integers:
         """Return the ends of the windows."""
@@ -160,15 +160,15 @@ class Detector(ABC, Generic[Rule]):
         """How long before the end of a window the events begin that the rule needs, in µs."""
 
     @abstractmethod
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         """Return what the rule needs of the events of its flag; the columns are `WATCHED`."""
 
-    def sightings_without_flag(self, events: pa.Table) -> Sightings:  # noqa: ARG002
+    def sightings_without_flag(self, events: pa.Table) -> Observations:  # noqa: ARG002
         """Return what the rule needs of rows of `unit_events`, with those of the `WATCHED` columns that they have."""
         return together([])
 
     @abstractmethod
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         """Yield what the rule sees of each variation, or of the whole flag."""
 
     @abstractmethod
@@ -229,7 +229,7 @@ class Detector(ABC, Generic[Rule]):
         )
         return signal.model_copy(update={"summary": self.summary(signal)})
 
-    def episodes(self, seen: Sightings, stretch: Stretch, known: Mapping[Scope, Signal]) -> Iterator[Signal]:
+    def episodes(self, seen: Observations, stretch: TimeRange, known: Mapping[Scope, Signal]) -> Iterator[Signal]:
         """Yield each signal when it is raised, and once more when it has ended.
 
         `known` has the last signal of each scope. While one is open, its scope has no other. Once it has ended, what
@@ -255,10 +255,12 @@ class Detector(ABC, Generic[Rule]):
                     yield signal
                     ended.add(watch.scope)
 
-    def as_sightings(self, events: pa.Table, value: Floats | None = None, time: Integers | None = None) -> Sightings:
+    def as_observations(
+        self, events: pa.Table, value: Floats | None = None, time: Integers | None = None
+    ) -> Observations:
         """Return events with these values, or 1, and times, without those whose variation the flag file lacks."""
         places = {name: place for place, name in enumerate(sorted(self.contract.variations))}
-        seen = Sightings(
+        seen = Observations(
             time=times(events["event_time"]) if time is None else time,
             unit=hashes(events["unit_id"]),
             variation=Coded.of(events["variation"]).numbers(lambda name: places.get(name, -1)),

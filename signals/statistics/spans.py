@@ -13,7 +13,7 @@ import numpy as np
 from contracts.aggregates import Aggregate
 from contracts.durations import HOUR, MINUTE
 from signals.signal import Signal
-from signals.windows import Floats, Sightings, counted, surprise, units_seen
+from signals.statistics.windows import Floats, Observations, counted, surprise, units_seen
 from sinks.formats.arrays import Booleans, Integers
 from sinks.population.silences import has_stopped
 
@@ -23,7 +23,7 @@ _SURPRISE: Final = 6.0
 _OFTEN: Final = 15 * MINUTE
 """µs from which on a span may be wrong more often, in proportion: there are fewer that do not overlap."""
 
-SLOWLY: Final = 5 * MINUTE
+SLOW_STEP: Final = 5 * MINUTE
 """µs between the ends of windows at which the longer spans and means are judged: they change slowly."""
 
 _RECENT: Final = 3
@@ -171,7 +171,7 @@ def judged(found: Spans, bound: float, look: Look, *, is_upper: bool = True) -> 
     what shows the harm.
     """
     is_share, place = found.noise is None, np.arange(len(found.lengths))[:, np.newaxis, np.newaxis]
-    is_judged = (look.windows % SLOWLY == 0) | (is_share & (place < 2))  # noqa: PLR2004
+    is_judged = (look.windows % SLOW_STEP == 0) | (is_share & (place < 2))  # noqa: PLR2004
     surprises = found.surprise(bound, is_above=is_upper) / found.needed * is_judged
     telling = surprises.argmax(axis=0)
     is_enough = (found.units >= look.minimum) & is_judged
@@ -196,7 +196,10 @@ def judged(found: Spans, bound: float, look: Look, *, is_upper: bool = True) -> 
 
 
 def shares(
-    seen: Sightings, aggregate: Aggregate, look: Look, affects: Callable[[Floats], Booleans] = lambda value: value > 0
+    seen: Observations,
+    aggregate: Aggregate,
+    look: Look,
+    affects: Callable[[Floats], Booleans] = lambda value: value > 0,
 ) -> Spans:
     """Return how many units are affected by their aggregate, in each span."""
     return Spans(
@@ -204,7 +207,7 @@ def shares(
     )
 
 
-def means(seen: Sightings, aggregate: Aggregate, bound: float, look: Look) -> Spans:
+def means(seen: Observations, aggregate: Aggregate, bound: float, look: Look) -> Spans:
     """Return the mean of the units' aggregates in each span; values far above the bound are rare."""
 
     def weights(value: Floats) -> Sequence[Floats | None]:
@@ -230,7 +233,7 @@ def mean_spans(lengths: Integers, sums: Floats) -> Spans:
 
 
 def _counted(
-    seen: Sightings, aggregate: Aggregate, look: Look, weights: Callable[[Floats], Sequence[Floats | None]]
+    seen: Observations, aggregate: Aggregate, look: Look, weights: Callable[[Floats], Sequence[Floats | None]]
 ) -> Floats:
     """Return the sum of each weight that units have by their aggregate, in each span; None counts units."""
     found = []

@@ -9,11 +9,11 @@ import pyarrow as pa
 
 from contracts.aggregates import Aggregate
 from contracts.flags import ALLOWED_EARLINESS, Metric
-from sinks.formats.aggregating import Numbers, aggregate_by
 from sinks.formats.arrays import Booleans
-from sinks.population.entering import Entering
-from sinks.population.pairs import Events, Pairs, first_rows, least
 from sinks.query.metrics import MOST_COUNTED, Column, Source, needs_every_value
+from sinks.unit_values.aggregating import Numbers, aggregate_by
+from sinks.unit_values.entering import Entering
+from sinks.unit_values.pairs import Events, Pairs, first_rows, least
 
 _UNNAMED: Final = -1  # the variation of a reading without a flag
 

@@ -20,13 +20,13 @@ from contracts.durations import HOUR, MINUTE
 from contracts.figures import amount, duration, percent
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
-from signals.detector import HASHES, LEAST_UNITS, Detector, Scale, Stretch, Watch, by_variation, events_of
 from signals.readings import is_read_sql, reading_sql, readings
-from signals.rollbacks import is_rolled_back
+from signals.rules.detector import HASHES, LEAST_UNITS, Detector, Scale, TimeRange, Watch, by_variation, events_of
 from signals.signal import Signal
-from signals.spans import SLOWLY, Look, Rates, judged, means, shares, spans
-from signals.target import Target, stand_in
-from signals.windows import STEP, Floats, Sightings, by_unit, each_once, together, without_outliers
+from signals.statistics.rollbacks import is_rolled_back
+from signals.statistics.spans import SLOW_STEP, Look, Rates, judged, means, shares, spans
+from signals.statistics.target import Target, stand_in
+from signals.statistics.windows import STEP, Floats, Observations, by_unit, each_once, together, without_outliers
 from sinks.formats.arrays import Booleans
 from sinks.query.metrics import aggregated
 
@@ -87,11 +87,11 @@ class RateDetector(Detector[_Rule]):
         upper = bound if self.metric.kind == "proportion" else 1 - quantile
         return upper if self.is_upper else 1 - upper
 
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         windows, names = stretch.ends(), sorted(self.contract.variations)
         if not len(windows):
             return
-        lengths = spans(self.rule.window, is_brief=not any(windows % SLOWLY == 0))
+        lengths = spans(self.rule.window, is_brief=not any(windows % SLOW_STEP == 0))
         traffic = seen
         seen = seen.at(seen.time >= windows[0] - STEP - lengths[-1] - self.rule.window)
         if stretch.after:
@@ -115,17 +115,17 @@ class RateDetector(Detector[_Rule]):
 
     def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
         """Yield the variations that have too few units, and the control if the rule already fires for it."""
-        seen, rule = without_outliers(self.sightings(events)), self.rule
+        seen, rule = without_outliers(self.observe(events)), self.rule
         if not len(seen) or units < LEAST_UNITS:
             return
         begin, end = int(seen.time.min()) // STEP * STEP, (int(seen.time.max()) // STEP + 1) * STEP
         windows = (end - begin) / rule.window
         # The whole sample is judged as one window. A unit counts once in each of the rule's windows, as in workers.
         seen = replace(seen, unit=(seen.unit + seen.time // rule.window * _PRIME) % HASHES)
-        judged = -(-end // SLOWLY) * SLOWLY  # then means are judged, too
+        judged = -(-end // SLOW_STEP) * SLOW_STEP  # then means are judged, too
         allocation = (self.contract.experiment and self.contract.experiment.allocation) or {}
         whole = self.with_rule(window=judged - begin, minimum_units=1)
-        for found in whole.watch(seen, Stretch(judged - STEP, judged)):
+        for found in whole.watch(seen, TimeRange(judged - STEP, judged)):
             count = found.numbers["units"][0] / max(windows, 1)
             if not count or (allocation and not allocation.get(str(found.variation))):
                 continue
@@ -138,14 +138,14 @@ class RateDetector(Detector[_Rule]):
             if found.variation == self.contract.control and found.closeness[0] >= 1:
                 yield f"{self.name} already fires for {found.variation}: {found.signal(0).summary}"
 
-    def _without_harm(self, seen: Sightings, until: Sequence[int]) -> Sightings:
+    def _without_harm(self, seen: Observations, until: Sequence[int]) -> Observations:
         """Return the events with harmless values up to a time in each variation, or without these events."""
         is_old = seen.time < np.array(until)[seen.variation]
         if self.metric.kind == "mean" or traits(self.metric.aggregate).weighs_all:
             return seen.at(~is_old)
         return replace(seen, value=np.where(is_old, -np.inf if self.is_upper else np.inf, seen.value))
 
-    def _rates(self, seen: Sightings, look: Look) -> Rates:
+    def _rates(self, seen: Observations, look: Look) -> Rates:
         metric, is_upper, bound = self.metric, self.is_upper, self.bound or 0.0
         if metric.kind == "mean":
             return judged(means(each_once(seen), metric.aggregate, bound, look), bound, look, is_upper=is_upper)
@@ -227,12 +227,12 @@ class Failures(MarkedExposures[FailureRule]):
     column = "failed"
     title, have = "Units with a call that failed", "had a call that failed"
 
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         exposures = events.filter(pc.equal(events["kind"], "exposure"))
         failed = is_set(exposures["failed"])
         if self.rule.cancelled:
             failed = failed | is_set(exposures["cancelled"])
-        return self.as_sightings(exposures, failed.astype(float))
+        return self.as_observations(exposures, failed.astype(float))
 
     def condition(self, signal: Signal) -> str:  # noqa: ARG002
         return "failed OR cancelled" if self.rule.cancelled else "failed"
@@ -270,16 +270,16 @@ class MetricBound(RateDetector[MetricRule]):
                     assert_never(metric.aggregate)
         return replace(metric, missing=None) if aggregate is None else replace(metric, aggregate=aggregate)
 
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         """Return the outcomes that the metric reads, and exposures if units without an outcome count."""
         rows, values = readings(self.contract.metric(self.rule.metric), events)
-        seen = self.as_sightings(events.select(["event_time", "unit_id", "variation"]).take(rows), values)
+        seen = self.as_observations(events.select(["event_time", "unit_id", "variation"]).take(rows), values)
         if self.metric.missing is None:
             return seen
         exposures = events.filter(pc.equal(events["kind"], "exposure"))
-        return together([seen, self.as_sightings(exposures, np.zeros(len(exposures)))])
+        return together([seen, self.as_observations(exposures, np.zeros(len(exposures)))])
 
-    def lateness(self, seen: Sightings, until: int) -> int:
+    def lateness(self, seen: Observations, until: int) -> int:
         """Return how long after `until` the outcomes are there. Before, harm would seem to be over."""
         if self.metric.missing is not None or not len(seen):
             return 0
@@ -331,7 +331,7 @@ def _scaled_up(numbers: Mapping[str, Floats], one_in: int) -> Mapping[str, Float
     return {**numbers, **counts, "one_in": np.full_like(numbers["units"], one_in)}
 
 
-def _is_over(rates: Rates, traffic: Sightings, variation: int, target: Target | None, signal: Signal) -> Booleans:
+def _is_over(rates: Rates, traffic: Observations, variation: int, target: Target | None, signal: Signal) -> Booleans:
     """Return in which windows a signal ends. Shared harm ends with the target's, so that a new signal can roll back."""
     is_over = rates.is_over(variation, signal) | is_rolled_back(traffic, variation, rates.windows)
     return is_over | target.has_recovered_alone(signal) if target else is_over

@@ -16,7 +16,7 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, MINUTE
-from signals.windows import Floats
+from signals.statistics.windows import Floats
 from sinks.formats.arrays import Booleans, Integers
 
 COHORT: Final = 15 * MINUTE

@@ -16,14 +16,14 @@ import msgspec
 from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
-from signals.comparison import Comparison
-from signals.detector import Carried, Stretch
-from signals.detectors import detectors_of
-from signals.recent import PLENTY, RecentEvents
+from signals.evaluation.recent import MAX_EVENTS, RecentEvents
+from signals.rules.comparison import Comparison
+from signals.rules.detector import SavedState, TimeRange
+from signals.rules.kinds import detectors_of
 from signals.signal import Scope, Signal
-from signals.spans import SLOWLY
+from signals.statistics.spans import SLOW_STEP
+from signals.statistics.windows import Observations
 from signals.store import SignalStore
-from signals.windows import Sightings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
@@ -44,7 +44,7 @@ class _Record:
     """What both variations ran. Units from before a change say nothing about the new routes."""
     question: str
     """The metric and the margin. After a change, the units in memory are judged again."""
-    carried: Carried
+    carried: SavedState
 
 
 class ComparisonEvaluator:
@@ -53,7 +53,7 @@ class ComparisonEvaluator:
     def __init__(self, storage: Storage, signals: SignalStore) -> None:
         self._storage = storage
         self._signals = signals
-        self._recent = RecentEvents(storage, 2 * PLENTY)
+        self._recent = RecentEvents(storage, 2 * MAX_EVENTS)
         self._manifests = list[Manifest]()
         self._read_until = 0
         self._records: dict[Scope, _Record] = {}
@@ -78,7 +78,7 @@ class ComparisonEvaluator:
         events = self._recent.read(self._manifests, detectors, until)
         self._read_until = until
 
-        look = until // SLOWLY * SLOWLY
+        look = until // SLOW_STEP * SLOW_STEP
         self._looked = {detector: self._looked.get(detector, 0) for detector in detectors}
         failed = set()
         for detector in detectors:
@@ -92,12 +92,12 @@ class ComparisonEvaluator:
                 failed.add(detector.contract.flag_key)
         self.evaluated |= dict.fromkeys(flags - failed, until)
 
-    def _look(self, detector: Comparison, seen: Sightings, look: int) -> Iterator[Signal]:
+    def _look(self, detector: Comparison, seen: Observations, look: int) -> Iterator[Signal]:
         flag_key = detector.contract.flag_key
         records = {detector.scope(name): self._record(detector, name, look) for name in detector.candidates}
         known = self._signals.newest(flag_key, detector.name)
-        stretch = Stretch(
-            since=look - SLOWLY,
+        stretch = TimeRange(
+            since=look - SLOW_STEP,
             until=look,
             after={scope: signal.ended for scope, signal in known.items() if signal.ended is not None},
             one_in=self._recent.one_in[flag_key],
@@ -122,13 +122,13 @@ class ComparisonEvaluator:
         fresh = _Record(
             routes=json.dumps([(route.model_route, route.prompt_version, route.retrieval_profile) for route in routes]),
             question=repr((replace(metric, role="other", margin=None), detector.rule.worse_by)),
-            carried=Carried(0),
+            carried=SavedState(0),
         )
         record = self._records.get(scope) or self._load(scope) or fresh
         if record.routes != fresh.routes:
-            record = replace(fresh, carried=Carried(look))
+            record = replace(fresh, carried=SavedState(look))
         elif record.question != fresh.question:
-            record = replace(fresh, carried=Carried(record.carried.through))
+            record = replace(fresh, carried=SavedState(record.carried.through))
         self._save(scope, record)
         return record
 

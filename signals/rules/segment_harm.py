@@ -21,11 +21,11 @@ from contracts.flags import Metric, load_contract
 from contracts.lookalikes import most_alike
 from contracts.quantiles import Distribution
 from contracts.times import format_time
-from signals.detector import Detector, Scale, Stretch, Watch, by_variation
 from signals.readings import is_in_window_sql, is_read_sql, reading_sql
-from signals.rollbacks import is_abandoned, restarts
+from signals.rules.detector import Detector, Scale, TimeRange, Watch, by_variation
 from signals.signal import Signal
-from signals.windows import Floats, Sightings, together
+from signals.statistics.rollbacks import is_abandoned, restarts
+from signals.statistics.windows import Floats, Observations, together
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.metrics import aggregated, as_counted
 from sinks.query.sql_text import literal, quoted
@@ -82,11 +82,11 @@ class SegmentHarm(Detector[SegmentRule]):
     def metric(self) -> Metric:
         return self.contract.metric(self.rule.metric)
 
-    def sightings(self, events: pa.Table) -> Sightings:  # noqa: ARG002
+    def observe(self, events: pa.Table) -> Observations:  # noqa: ARG002
         """Return nothing: events do not show to which segment their unit belongs. `units` does."""
         return together([])
 
-    def units(self, lake: str, version: str | None = None, since: int = 0) -> Sightings:
+    def units(self, lake: str, version: str | None = None, since: int = 0) -> Observations:
         """Return the units of all segments that have a value of the metric so far, by time.
 
         The variation, in which a unit was first, stands for the segment, too: it is the place of the segment in the
@@ -114,16 +114,16 @@ class SegmentHarm(Detector[SegmentRule]):
         asked = {"attribute": self.rule.attribute, "epoch": epoch, "segments": [*self.rule.segments]}
         return connection.sql(_READ.format(units=units), params=asked).to_arrow_table()
 
-    def _as_series(self, found: pa.Table) -> Sightings:
+    def _as_series(self, found: pa.Table) -> Observations:
         names = sorted(self.contract.variations)
         segments = self.rule.segments
         segment = Coded.of(found["segment"]).numbers(segments.index)
         variation = Coded.of(found["variation"]).numbers(lambda name: names.index(name) if name in names else -1)
         series = np.where(variation < 0, -1, segment * len(names) + variation)
         time, value = (found[name].to_numpy() for name in ("time", "value"))
-        return Sightings(time, np.arange(len(time)), series, value)
+        return Observations(time, np.arange(len(time)), series, value)
 
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         """Yield the looks at each segment: each variation against control, with all units that came before.
 
         It is harm if the variation is worse by more than the rule allows, and not by chance. That is judged for all
@@ -218,7 +218,7 @@ class _Pair:
     """A variation and control in a segment, at each look."""
 
     detector: SegmentHarm
-    units: Sightings
+    units: Observations
     control: int
     variation: int
     looks: Integers
@@ -290,7 +290,7 @@ class _Estimate(NamedTuple):
     up: float = math.inf
 
 
-def _means(control: Sightings, treatment: Sightings, looks: Integers, test: _Test) -> Iterator[_Estimate]:
+def _means(control: Observations, treatment: Observations, looks: Integers, test: _Test) -> Iterator[_Estimate]:
     """Yield the means of all units before each look."""
     for one, other in zip(_arms(control, looks), _arms(treatment, looks), strict=True):
         if one is None or other is None:
@@ -300,7 +300,7 @@ def _means(control: Sightings, treatment: Sightings, looks: Integers, test: _Tes
         yield _Estimate(one.value, other.value, width, width)
 
 
-def _quantiles(control: Sightings, treatment: Sightings, looks: Integers, test: _Test) -> Iterator[_Estimate]:
+def _quantiles(control: Observations, treatment: Observations, looks: Integers, test: _Test) -> Iterator[_Estimate]:
     """Yield the quantiles of all units before each look, with the interval that readouts have."""
     for look in looks:
         samples = [units.value[: np.searchsorted(units.time, look)] for units in (control, treatment)]
@@ -316,7 +316,7 @@ def _quantiles(control: Sightings, treatment: Sightings, looks: Integers, test: 
         )
 
 
-def _arms(units: Sightings, looks: Integers) -> Iterator[Arm | None]:
+def _arms(units: Observations, looks: Integers) -> Iterator[Arm | None]:
     """Yield the statistics of all units before each look; None without a variance."""
     counts = np.searchsorted(units.time, looks)
     sums, squares = (np.append(0, np.cumsum(units.value**power))[counts] for power in (1, 2))
@@ -324,6 +324,6 @@ def _arms(units: Sightings, looks: Integers) -> Iterator[Arm | None]:
         yield Arm(count, total / count, (square - total**2 / count) / (count - 1)) if count > 1 else None
 
 
-def _came(units: Sightings, looks: Integers, span: int) -> Integers:
+def _came(units: Observations, looks: Integers, span: int) -> Integers:
     """Return how many units came in a length of time before each look."""
     return np.searchsorted(units.time, looks) - np.searchsorted(units.time, looks - span)

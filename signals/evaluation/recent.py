@@ -9,10 +9,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP, Kind
-from signals.detector import WATCHED, Detector
+from signals.evaluation.table_events import EventsWithoutFlag, closed_events
+from signals.rules.detector import WATCHED, Detector
 from signals.signal import OffsetRange, Signal
-from signals.table_events import EventsWithoutFlag, closed_events
-from signals.windows import Sightings, together
+from signals.statistics.windows import Observations, together
 from sinks.committing.manifest import Manifest, SegmentRef
 from sinks.formats.arrays import Coded
 from sinks.formats.segments import stored
@@ -25,7 +25,7 @@ _PLACE: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
 MOST: Final = 5_000_000
 """Rows of 32 bytes."""
 
-PLENTY: Final = 500_000
+MAX_EVENTS: Final = 500_000
 """Rows of a flag. More do not improve its rules, but take CPU time: 0.1 s each time they are judged."""
 
 _AT_ONCE: Final = 500_000
@@ -36,19 +36,19 @@ _LOW_BITS: Final = 12
 
 
 class RecentEvents:
-    """The events of the last hours, as long as rules need them: at most `MOST` rows, and `PLENTY` of a flag.
+    """The events of the last hours, as long as rules need them: at most `MOST` rows, and `MAX_EVENTS` of a flag.
 
     If there are more, only one unit in two is kept of the largest flag, then one in four, and so on: still thousands a
     window.
     """
 
-    def __init__(self, storage: Storage, plenty: int = PLENTY) -> None:
+    def __init__(self, storage: Storage, plenty: int = MAX_EVENTS) -> None:
         """Read nothing yet."""
         self._storage = storage
         self._plenty = plenty
         self._is_complete = False
         self._without_flag = EventsWithoutFlag(storage)
-        self._seen: dict[Detector[Any], Sightings] = {}
+        self._seen: dict[Detector[Any], Observations] = {}
         self._next: dict[tuple[int, str], int] = {}
         """By partition and topic: the first offset that was not read."""
         self.one_in: dict[str, int] = defaultdict(lambda: 1)
@@ -56,7 +56,7 @@ class RecentEvents:
 
     def read(
         self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: int
-    ) -> Mapping[Detector[Any], Sightings]:
+    ) -> Mapping[Detector[Any], Observations]:
         """Return the events that each detector needs for the windows that end after a time, in µs.
 
         Raises FileNotFoundError if a segment was deleted meanwhile: then there are newer manifests.
@@ -113,7 +113,7 @@ class RecentEvents:
             if flag_key in flag.values:
                 of_flag = events.filter(pa.array(flag.where(flag_key.__eq__)))
                 for detector in detectors:
-                    seen = self._kept(flag_key, detector.sightings(of_flag))
+                    seen = self._kept(flag_key, detector.observe(of_flag))
                     self._seen[detector] = together([self._seen[detector], seen])
         self._thin()
 
@@ -145,7 +145,7 @@ class RecentEvents:
             sizes[detector.contract.flag_key] += len(seen)
         return sizes
 
-    def _kept(self, flag: str, seen: Sightings) -> Sightings:
+    def _kept(self, flag: str, seen: Observations) -> Observations:
         one_in = self.one_in[flag]
         return seen if one_in == 1 else sampled(seen, one_in)
 
@@ -175,7 +175,7 @@ class RecentEvents:
                 yield events.filter(recent)
 
 
-def sampled(seen: Sightings, one_in: int) -> Sightings:
+def sampled(seen: Observations, one_in: int) -> Observations:
     """Return the events of one unit in so many."""
     return seen.at((seen.unit >> _LOW_BITS) % one_in == 0)
 

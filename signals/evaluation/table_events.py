@@ -7,7 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
-from signals.detector import WATCHED
+from signals.rules.detector import WATCHED
 from sinks.committing.manifest import FileRef
 from sinks.formats.parquet import gathered
 from sinks.formats.tables import read_table_file

@@ -13,17 +13,17 @@ from contracts.durations import DAY, HOUR
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from signals.comparison import Comparison
-from signals.detector import Detector, Stretch
-from signals.detectors import detectors_of
-from signals.missing_telemetry import MissingTelemetry
-from signals.rates import LATEST, MetricBound
-from signals.recent import RecentEvents
-from signals.segment_harm import SegmentHarm
+from signals.evaluation.recent import RecentEvents
+from signals.rules.comparison import Comparison
+from signals.rules.detector import Detector, TimeRange
+from signals.rules.kinds import detectors_of
+from signals.rules.missing_telemetry import MissingTelemetry
+from signals.rules.segment_harm import SegmentHarm
+from signals.rules.thresholds import LATEST, MetricBound
 from signals.signal import Signal
-from signals.spans import SLOWLY
+from signals.statistics.spans import SLOW_STEP
+from signals.statistics.windows import STEP, Observations
 from signals.store import SignalStore
-from signals.windows import STEP, Sightings
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
@@ -118,8 +118,8 @@ class Evaluator:
             yield from self._judge_windows(window_rules, start, min(start + _SLICE, until), failed)
         self.read_through = until
         self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed}
-        if judged is None or until >= judged + SLOWLY:  # windows after it are judged again, with late events
-            self._signals.judge(until // SLOWLY * SLOWLY)
+        if judged is None or until >= judged + SLOW_STEP:  # windows after it are judged again, with late events
+            self._signals.judge(until // SLOW_STEP * SLOW_STEP)
 
     def _judge_windows(
         self, detectors: Sequence[Detector[Any]], since: int, until: int, failed: set[str]
@@ -139,13 +139,13 @@ class Evaluator:
                 log.exception("the rule %s of %s cannot be evaluated", detector.name, detector.contract.flag_key)
                 failed.add(detector.contract.flag_key)
 
-    def _changes(self, detector: Detector[Any], seen: Sightings, since: int, until: int) -> Iterator[Signal]:
+    def _changes(self, detector: Detector[Any], seen: Observations, since: int, until: int) -> Iterator[Signal]:
         """Raise the signals of a rule, with their evidence, and end them; yield what no other worker has done."""
         flag_key = detector.contract.flag_key
         known = self._signals.newest(flag_key, detector.name)
         if not (seen.time < until).any() and all(signal.ended is not None for signal in known.values()):
             return  # nothing can begin or end
-        stretch = Stretch(since, until, one_in=self._recent.one_in[flag_key])
+        stretch = TimeRange(since, until, one_in=self._recent.one_in[flag_key])
         for signal in detector.episodes(seen, stretch, known):
             if signal.ended is not None:
                 if self._signals.end(signal):

@@ -13,13 +13,13 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flags import Contract
-from signals.comparison import Comparison
-from signals.detector import Detector
-from signals.fallbacks import Fallbacks
-from signals.missing_telemetry import MissingTelemetry
-from signals.rates import Failures, MetricBound
-from signals.segment_harm import SegmentHarm
-from signals.severe_issue import SevereIssue
+from signals.rules.comparison import Comparison
+from signals.rules.detector import Detector
+from signals.rules.fallbacks import Fallbacks
+from signals.rules.missing_telemetry import MissingTelemetry
+from signals.rules.segment_harm import SegmentHarm
+from signals.rules.severe_issue import SevereIssue
+from signals.rules.thresholds import Failures, MetricBound
 
 KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
     GuardrailRule: SevereIssue,

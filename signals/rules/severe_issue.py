@@ -15,11 +15,11 @@ from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
 from contracts.lookalikes import most_alike
 from contracts.times import format_time
-from signals.detector import Detector, Scale, Stretch, Watch, published_at
-from signals.rollbacks import REACH, restarts
+from signals.rules.detector import Detector, Scale, TimeRange, Watch, published_at
 from signals.signal import OffsetRange, Signal
+from signals.statistics.rollbacks import REACH, restarts
+from signals.statistics.windows import STEP, Floats, Observations, counted, together
 from signals.store import QUIET
-from signals.windows import STEP, Floats, Sightings, counted, together
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
 from sinks.query.sql_text import literal
 
@@ -77,15 +77,15 @@ class SevereIssue(Detector[GuardrailRule]):
         is_wrong[row[np.abs(values.to_numpy()) >= _YES]] = True
         return found & is_wrong
 
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         """Return the reports with the value 1, and the exposures, which show a restart, with the value 0."""
         reports = events.filter(pa.array(self.is_reported(events)))
-        reported = self.as_sightings(reports, time=published_at(reports))  # people may confirm an issue days later
+        reported = self.as_observations(reports, time=published_at(reports))  # people may confirm an issue days later
         reported = replace(reported, unit=np.zeros_like(reported.unit))  # so that every sample of units has them
         exposures = events.select(["event_time", "unit_id", "variation"]).filter(pc.equal(events["kind"], "exposure"))
-        return together([reported, self.as_sightings(exposures, np.zeros(len(exposures)))])
+        return together([reported, self.as_observations(exposures, np.zeros(len(exposures)))])
 
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         windows = stretch.ends()
         names = sorted(self.contract.variations)
         reported = seen.at(seen.value > 0)
@@ -163,7 +163,7 @@ def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch
                         yield detector.reported(found.slice(row, 1), partition)
 
 
-def _is_over(seen: Sightings, variation: int, lately: Floats, windows: Integers, signal: Signal) -> Booleans:
+def _is_over(seen: Observations, variation: int, lately: Floats, windows: Integers, signal: Signal) -> Booleans:
     """Return in which windows the reports have been quiet for long enough, or the variation was restarted.
 
     A rollback alone does not end the signal, since reviewers keep confirming earlier answers.

@@ -20,10 +20,10 @@ import pyarrow.compute as pc
 
 from contracts.flag_files import FallbackRule
 from contracts.flags import Contract, Route
-from signals.detector import Stretch, Watch, events_of
-from signals.rates import MarkedExposures, is_set
+from signals.rules.detector import TimeRange, Watch, events_of
+from signals.rules.thresholds import MarkedExposures, is_set
 from signals.signal import Signal
-from signals.windows import Sightings
+from signals.statistics.windows import Observations
 from sinks.formats.arrays import Booleans, Coded
 from sinks.query.sql_text import literal
 
@@ -49,7 +49,7 @@ class Fallbacks(MarkedExposures[FallbackRule]):
     title = "Units that got a fallback"
     have = "got a fallback"
 
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         exposures = events.filter(pc.equal(events["kind"], "exposure"))
         variation = Coded.of(exposures["variation"])
         calls = variation.paired(Coded.of(exposures["model_route"]), Coded.of(exposures["contract_version"]))
@@ -57,9 +57,9 @@ class Fallbacks(MarkedExposures[FallbackRule]):
         answers = calls.numbers(self._classify)
         answers[~is_answered(exposures)] = _Answer.NONE
         answers[is_set(exposures["fallback_used"])] = _Answer.FALLBACK
-        return self.as_sightings(exposures, answers.astype(float))
+        return self.as_observations(exposures, answers.astype(float))
 
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         is_other = self._is_other_model(seen)
         fell_back = is_other | (seen.value == _Answer.FALLBACK)
         others = seen.at(is_other)
@@ -79,7 +79,7 @@ class Fallbacks(MarkedExposures[FallbackRule]):
             summary += f"; another model answered {calls:,.0f} calls"
         return summary
 
-    def _is_other_model(self, seen: Sightings) -> Booleans:
+    def _is_other_model(self, seen: Observations) -> Booleans:
         is_other: Booleans = seen.value == _Answer.OTHER_MODEL
         is_unknown = seen.value == _Answer.UNKNOWN_NAME
         if is_unknown.any():

@@ -10,8 +10,8 @@ import numpy as np
 
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Signal
-from signals.spans import Rates
-from signals.windows import Floats
+from signals.statistics.spans import Rates
+from signals.statistics.windows import Floats
 from sinks.formats.arrays import Booleans
 
 _CLEARLY: Final = 3.5

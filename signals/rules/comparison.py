@@ -1,6 +1,6 @@
 """Detects a candidate that is worse than control: `{metric: solved, worseBy: 0.03}`. Pure.
 
-Control's values are made worse by the margin. `signals.betting` then tests whether the candidate's are worse still.
+Control's values are made worse by the margin. An e-detector then tests whether the candidate's are worse still.
 """
 
 import math
@@ -18,14 +18,14 @@ from contracts.figures import amount, duration
 from contracts.flag_files import ComparisonRule
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric
 from contracts.times import format_time
-from signals.betting import COHORT, FIRST_STAKE, Cohorts, log_evidence
-from signals.detector import Carried, Detector, Scale, Stretch, Watch, by_variation, hashes
 from signals.entries import ANY_VARIATION, EXPOSED, Entries, entries_of, may_wait, period_of
 from signals.readings import is_in_window_sql, is_read_sql, reading_sql, readings
-from signals.rollbacks import is_abandoned, is_rolled_back
+from signals.rules.detector import Detector, SavedState, Scale, TimeRange, Watch, by_variation, hashes
 from signals.signal import Scope, Signal
-from signals.spans import SLOWLY
-from signals.windows import STEP, Floats, Sightings, together
+from signals.statistics.e_detector import COHORT, FIRST_STAKE, Cohorts, log_evidence
+from signals.statistics.rollbacks import is_abandoned, is_rolled_back
+from signals.statistics.spans import SLOW_STEP
+from signals.statistics.windows import STEP, Floats, Observations, together
 from sinks.formats.arrays import Booleans, Coded, Integers, times
 from sinks.query.metrics import aggregated, as_counted
 from sinks.query.sql_text import literal
@@ -115,26 +115,28 @@ class Comparison(Detector[ComparisonRule]):
         rules = sum(isinstance(rule, ComparisonRule) for rule in self.contract.rollback_rules.values())
         return math.log(rules * len(self.candidates) / _ALPHA)
 
-    def sightings(self, events: pa.Table) -> Sightings:
+    def observe(self, events: pa.Table) -> Observations:
         """Return the exposures that take part, and the readings."""
         exposures = events.select(["event_time", "unit_id", "variation", "segments"])
         exposures = exposures.filter(pc.equal(events["kind"], "exposure"))
         takes_part = _is_randomised(self.contract, times(exposures["event_time"]))
         takes_part &= _is_eligible(self.contract, exposures["segments"].combine_chunks())
         exposures = exposures.filter(pa.array(takes_part))
-        exposed = self.as_sightings(exposures, np.full(len(exposures), EXPOSED))
+        exposed = self.as_observations(exposures, np.full(len(exposures), EXPOSED))
 
         rows, values = readings(self.metric, events)
-        read = self.as_sightings(events.select(["event_time", "unit_id", "variation"]).take(rows), values)
+        read = self.as_observations(events.select(["event_time", "unit_id", "variation"]).take(rows), values)
         return together([exposed, read])
 
-    def sightings_without_flag(self, events: pa.Table) -> Sightings:
+    def sightings_without_flag(self, events: pa.Table) -> Observations:
         rows, values = readings(self.metric, events)
         read = events.select(["event_time", "unit_id"]).take(rows)
-        return Sightings(times(read["event_time"]), hashes(read["unit_id"]), np.full(len(rows), ANY_VARIATION), values)
+        return Observations(
+            times(read["event_time"]), hashes(read["unit_id"]), np.full(len(rows), ANY_VARIATION), values
+        )
 
-    def watch(self, seen: Sightings, stretch: Stretch) -> Iterator[Watch]:
-        looks = stretch.ends(SLOWLY)
+    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
+        looks = stretch.ends(SLOW_STEP)
         if not len(looks):
             return
         looks = looks[:: -math.ceil(len(looks) / self.most_looks)][::-1]
@@ -161,24 +163,24 @@ class Comparison(Detector[ComparisonRule]):
                 curve=found.loss,
             )
 
-    def carried(self, seen: Sightings, stretch: Stretch) -> dict[Scope, Carried]:
+    def carried(self, seen: Observations, stretch: TimeRange) -> dict[Scope, SavedState]:
         """Return the wealth of the cohorts that are settled at the end of a stretch, for the stretches after it."""
         contests = self._contests(seen, stretch)
         for contest in contests.values():
             contest.look(stretch.until)
         return {self.scope(name): contest.carried for name, contest in contests.items()}
 
-    def _contests(self, seen: Sightings, stretch: Stretch) -> "Mapping[str, _Contest]":
+    def _contests(self, seen: Observations, stretch: TimeRange) -> "Mapping[str, _Contest]":
         entries = entries_of(seen, self.metric)
         names = sorted(self.contract.variations)
         control = names.index(str(self.contract.control))
 
         contests = {}
         for name in self.candidates:
-            carried = stretch.carried.get(self.scope(name), Carried(0))
+            carried = stretch.carried.get(self.scope(name), SavedState(0))
             restarted = stretch.after.get(self.scope(name), 0)
             if restarted > carried.through:
-                carried = Carried(restarted)
+                carried = SavedState(restarted)
             contests[name] = _Contest(self, entries, control, names.index(name), carried)
         return contests
 
@@ -291,7 +293,7 @@ class _Contest:
     entries: Entries
     control: int
     candidate: int
-    carried: Carried
+    carried: SavedState
 
     def look(self, at: int) -> tuple[float, ...]:
         """Return the fields of a `_Look` at a time, and settle the cohorts that are past the horizon."""
@@ -313,7 +315,7 @@ class _Contest:
         evidence = log_evidence(wealth[..., -HOUR // COHORT :]).max()  # the newest cohorts have few values yet
 
         if settled := np.count_nonzero(starts + COHORT <= at - detector.horizon):
-            self.carried = Carried(int(starts[settled - 1]) + COHORT, wealth[..., settled - 1].tolist())
+            self.carried = SavedState(int(starts[settled - 1]) + COHORT, wealth[..., settled - 1].tolist())
 
         scores = cohorts.z_since()
         has_day = at - entries.wait - starts >= DAY - COHORT
@@ -332,11 +334,11 @@ class _Contest:
 
 
 def _is_over(  # noqa: PLR0913, PLR0917 - `partial` binds all but the last
-    exposures: Sightings, candidate: int, looks: Integers, is_gone: Booleans, recovered_since: Floats, signal: Signal
+    exposures: Observations, candidate: int, looks: Integers, is_gone: Booleans, recovered_since: Floats, signal: Signal
 ) -> Booleans:
     """Return at which looks the candidate has recovered, has no traffic, or had a rollback since the look before."""
     is_over: Booleans = is_gone | (recovered_since >= signal.time)
-    windows = Stretch(max(signal.time, int(looks[0]) - HOUR), int(looks[-1])).ends(STEP)
+    windows = TimeRange(max(signal.time, int(looks[0]) - HOUR), int(looks[-1])).ends(STEP)
     if len(windows):
         is_over[np.searchsorted(looks, windows[is_rolled_back(exposures, candidate, windows)])] = True
     return is_over

@@ -14,8 +14,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from sinks.formats.arrays import Integers
-from sinks.population.pairs import Events, Pairs, first_rows, least
 from sinks.query.metrics import MOST_COUNTED
+from sinks.unit_values.pairs import Events, Pairs, first_rows, least
 
 AT_ENTRY: Final = re.compile(r"unit|variation|partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id")
 """The columns that an entry takes from its call."""

@@ -28,7 +28,7 @@ _MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # of Fibonacci hashing
 
 
 @dataclass(frozen=True, slots=True)
-class Sightings:
+class Observations:
     """The events that a rule reads, in any order: time, unit, variation and value of each."""
 
     time: Integers
@@ -49,33 +49,33 @@ class Sightings:
         return type(self)(*(getattr(self, field.name)[rows] for field in fields(self)))
 
 
-def without_outliers(seen: Sightings) -> Sightings:
+def without_outliers(seen: Observations) -> Observations:
     """Return the events without the first and last hundredth: some clocks are wrong by years."""
     low, high = np.quantile(seen.time, (0.01, 0.99)) if len(seen) else (0, 0)
     return seen.at((seen.time >= low) & (seen.time <= high))
 
 
-def together(parts: Sequence[Sightings]) -> Sightings:
+def together(parts: Sequence[Observations]) -> Observations:
     """Return the events of all parts."""
     time, unit, variation = (
         np.concatenate([np.empty(0, np.int64), *(getattr(part, name) for part in parts)])
         for name in ("time", "unit", "variation")
     )
-    return Sightings(time, unit, variation, np.concatenate([np.empty(0), *(part.value for part in parts)]))
+    return Observations(time, unit, variation, np.concatenate([np.empty(0), *(part.value for part in parts)]))
 
 
-def by_unit(seen: Sightings) -> Sightings:
+def by_unit(seen: Observations) -> Observations:
     """Return the events sorted by variation, unit and time."""
     return seen.at(np.lexsort((seen.time, seen.variation << _HASH_BITS | seen.unit)))
 
 
-def each_once(seen: Sightings) -> Sightings:
+def each_once(seen: Observations) -> Observations:
     """Return the events sorted as by `by_unit`, without copies: an event that is sent again has its time and value."""
     seen = by_unit(seen.at(np.argsort(tiebreaks(seen), kind="stable")))
     return seen.at(is_first(seen.variation, seen.unit, seen.time, seen.value))
 
 
-def tiebreaks(seen: Sightings) -> npt.NDArray[np.uint64]:
+def tiebreaks(seen: Observations) -> npt.NDArray[np.uint64]:
     """Return a hash of each event. It orders those of one time without favouring a value, and copies side by side."""
     mixed = np.zeros(len(seen), np.uint64)
     for column in (seen.unit, seen.time, seen.value.astype(float)):
@@ -84,7 +84,7 @@ def tiebreaks(seen: Sightings) -> npt.NDArray[np.uint64]:
     return mixed * _MIXER
 
 
-def units_seen(seen: Sightings, window: int, aggregate: Aggregate) -> tuple[Sightings, Integers]:
+def units_seen(seen: Observations, window: int, aggregate: Aggregate) -> tuple[Observations, Integers]:
     """Return each unit's value at each of its events, and until when (µs, included) a window has it with that value.
 
     The value is the aggregate of the unit's values in the window that ends with the event. So a window counts each unit
@@ -93,10 +93,10 @@ def units_seen(seen: Sightings, window: int, aggregate: Aggregate) -> tuple[Sigh
     is_new = is_first(seen.unit, seen.variation)
     following = np.append(np.where(is_new, NEVER, seen.time)[1:], NEVER)[: len(seen)]
     value = aggregates_so_far(seen, np.cumsum(is_new), window, aggregate)
-    return Sightings(seen.time, seen.unit, seen.variation, value), np.minimum(seen.time + window, following)
+    return Observations(seen.time, seen.unit, seen.variation, value), np.minimum(seen.time + window, following)
 
 
-def counted(seen: Sightings, until: Integers, weights: Floats | None, variations: int, windows: Integers) -> Floats:
+def counted(seen: Observations, until: Integers, weights: Floats | None, variations: int, windows: Integers) -> Floats:
     """Return how many units each window has in each variation, or the sum of their weights.
 
     `seen` and `until` come from `units_seen`. The result has a row for each variation.
@@ -131,7 +131,7 @@ def _times_log(factor: Floats, ratio: Floats) -> Floats:
     return np.where(factor > 0, factor * np.log(np.where(factor > 0, ratio, 1)), 0.0)
 
 
-def aggregates_so_far(seen: Sightings, arm: Integers, window: int, aggregate: Aggregate) -> Floats:
+def aggregates_so_far(seen: Observations, arm: Integers, window: int, aggregate: Aggregate) -> Floats:
     """Return the aggregate of each event and those of its arm in the window before; arms ascend from 1."""
     row = np.arange(len(seen))
     first = np.maximum.accumulate(np.where(is_first(arm), row, 0))

@@ -1,19 +1,19 @@
 """Evaluates segment rules once an hour, one flag at a time.
 
-They query all units of a flag, which can take seconds. So they run apart from the window rules in `signals.evaluator`.
+They query all units of a flag, which can take seconds. So they run apart from the window rules.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 
 from contracts.durations import DAY
 from contracts.flags import Contract
-from signals.detector import Stretch
-from signals.detectors import detectors_of
 from signals.rule_progress import kinds_of_rules, read_progress
-from signals.segment_harm import LOOK, SegmentHarm
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from signals.rules.segment_harm import LOOK, SegmentHarm
 from signals.signal import Signal
+from signals.statistics.windows import Observations
 from signals.store import SignalStore
-from signals.windows import Sightings
 from sinks.storage import Storage
 
 
@@ -25,7 +25,7 @@ class SegmentEvaluator:
         storage: Storage,
         signals: SignalStore,
         *,
-        units: Callable[[SegmentHarm], Sightings],
+        units: Callable[[SegmentHarm], Observations],
         active: Callable[[Sequence[str], int], Sequence[str]] = lambda flags, _since: flags,
     ) -> None:
         """`units` returns what a rule compares; `active` selects the flags that may have events since a time."""
@@ -68,7 +68,7 @@ class SegmentEvaluator:
                 continue
             units = self._units(detector)
             known = self._signals.newest(contract.flag_key, detector.name)
-            for signal in detector.episodes(units, Stretch(hour - LOOK, hour), known):
+            for signal in detector.episodes(units, TimeRange(hour - LOOK, hour), known):
                 record = self._signals.add if signal.ended is None else self._signals.end
                 if record(signal):
                     yield signal

@@ -1,0 +1,1 @@
+"""The statistical tests of rollback rules. Pure."""

@@ -1,0 +1,1 @@
+"""The metric kernel: computes each unit's value from its events. Pure."""
