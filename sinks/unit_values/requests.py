@@ -1,0 +1,66 @@
+"""Defines a request and the failure rate, for readouts and rollback rules.
+
+An exposure is one request, as the user saw it, with two exceptions:
+
+- Gateways log attempts. Exposures of one flag, unit, variation and trace are one request, and the last one says whether
+  it failed. Of simultaneous ones, an answer is the last.
+- Flag services log evaluations. These assign their unit, and are no requests.
+
+The failure rate is the share of requests that failed. Each unit has the same weight, so that no script outweighs the
+users: it is the mean of `shares_of_requests`.
+"""
+
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from sinks.formats.arrays import Booleans, Integers, is_first
+
+Codes = npt.NDArray[np.integer]
+"""Numbers or hashes that stand for texts."""
+
+NO_TRACE: Final = 0
+
+
+def find_evaluations(
+    variation: Codes, event: Codes, *, names_route: Booleans, fell_back: Booleans, is_unanswered: Booleans
+) -> Booleans:
+    """Return which exposures of a flag are evaluations: they do not say what ran, while others of their variation do.
+
+    An evaluation cannot fail or fall back. If such an exposure did, all with its `event` name are requests.
+    """
+    is_evaluation = np.zeros(len(variation), bool)
+    for code in np.unique(variation[~names_route]):
+        is_own = variation == code
+        if (is_own & names_route & ~fell_back).any():
+            is_silent = is_own & ~names_route
+            request_names = event[is_silent & (fell_back | is_unanswered)]
+            is_evaluation |= is_silent & ~np.isin(event, request_names)
+    return is_evaluation
+
+
+def find_last_attempts(  # noqa: PLR0913 - columns
+    unit: Codes, variation: Codes, trace: Codes, time: Integers, *, failed: Booleans, cancelled: Booleans
+) -> Integers:
+    """Return for each exposure of a flag the row of its request's last one. Evaluations must have `NO_TRACE`."""
+    last_attempts = np.arange(len(unit))
+    rows = _rows_with_shared_trace(trace)
+    request = [trace[rows], unit[rows], variation[rows]]
+    newest_first = np.lexsort([cancelled[rows], failed[rows], -time[rows], *request])
+
+    rows = rows[newest_first]
+    is_last = is_first(*(column[newest_first] for column in request))
+    last_attempts[rows] = rows[is_last][np.cumsum(is_last) - 1]
+    return last_attempts
+
+
+def shares_of_requests(marked: Codes, requests: Codes) -> npt.NDArray[np.float64]:
+    """Return the share of each unit's requests that have a mark, such as `failed`; NaN for a unit without requests."""
+    return np.divide(marked, requests, out=np.full(len(requests), np.nan), where=requests > 0)
+
+
+def _rows_with_shared_trace(trace: Codes) -> Integers:
+    """Return the rows that need sorting. Most services have none."""
+    traces = np.sort(trace[trace != NO_TRACE])
+    return np.flatnonzero(np.isin(trace, traces[~is_first(traces)]))
