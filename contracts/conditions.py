@@ -1,39 +1,115 @@
-"""The `where` of a metric: which values a field must have for an event or a row to count."""
+"""The grammar of `where`, for flag files, source files and imports: which values a field must have.
 
-from collections.abc import Iterable, Mapping
+Two texts match if they are equal. Where either side is a number or a boolean, both are compared as numbers, since
+services write the same value as `5` or `"5"`, and as `true`, `1` or `"yes"`. Empty text is no value.
+"""
+
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Self
+from decimal import Decimal
+from typing import Annotated, Any, Final, Self
 
-from contracts.wire_forms import as_number, as_text
+from pydantic import AfterValidator, WithJsonSchema
+
+from contracts.wire_forms import as_number
 
 OF_GUARDRAILS: Final = ("severity", "confirmed")
 """Fields of the contract that a condition on guardrail events may name, besides `value`. They are columns."""
 
+BOOLEAN_WORDS: Final = {
+    **dict.fromkeys(["true", "t", "yes", "y", "on"], 1.0),
+    **dict.fromkeys(["false", "f", "no", "n", "off"], 0.0),
+}
+
+_LARGEST: Final = 1e308
+
+_TYPES: Final = ["string", "number", "boolean", "null"]
+_VALUES: Final = {"type": [*_TYPES, "array"], "items": {"type": _TYPES}, "minItems": 1}
+_NEGATION: Final = {
+    "type": "object",
+    "properties": {"not": _VALUES},
+    "required": ["not"],
+    "additionalProperties": False,
+}
+
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One field with the values that count.
-
-    Services write the same value as `5` or `"5"`, and as `true` or `"yes"`. Events keep it as a number if it can be
-    one, and else as text among their attributes. So each value is here in both forms.
-    """
+    """One field with the values that count, or with those that do not."""
 
     field: str
     texts: tuple[str, ...]
     numbers: tuple[float, ...]
+    """Booleans are 1 and 0. Integers stay exact, since they may be IDs."""
+    has_null: bool = False
+    is_negated: bool = False
 
     @classmethod
-    def of(cls, field: str, values: Iterable[str | bool | float]) -> Self:
-        given = [*values]
-        numbers = (as_number(value) for value in given)
-        return cls(
-            field=field,
-            texts=tuple(sorted({str(as_text(value)) for value in given})),
-            numbers=tuple(sorted({float(number) for number in numbers if not isinstance(number, str)})),
-        )
+    def of(cls, field: str, wanted: object) -> Self:
+        """Read a value, a list of values, or `{not: …}` with either. Raises ValueError for anything else."""
+        is_negated = False
+        if isinstance(wanted, Mapping) and wanted.keys() == {"not"}:
+            is_negated = True
+            wanted = wanted["not"]
+
+        values = wanted if isinstance(wanted, list | tuple) else [wanted]
+        if not values:
+            raise ValueError("is empty; add at least one entry")
+        if not all(isinstance(value, str | int | float | None) for value in values):
+            raise ValueError("must be text, a number, true or false, null, a list of these, or {not: …}")
+
+        texts = {value for value in values if isinstance(value, str) and value}
+        numbers = {+value for value in values if isinstance(value, int | float)}
+        if not all(abs(number) < _LARGEST for number in numbers):
+            raise ValueError("must be a finite number")
+        return cls(field, tuple(sorted(texts)), tuple(sorted(numbers)), None in values or "" in values, is_negated)
+
+    @property
+    def quoted_numbers(self) -> list[float]:
+        """The numbers that its texts spell."""
+        return [number for number in map(_read_number, self.texts) if number is not None]
+
+    @property
+    def needs_field(self) -> bool:
+        """Whether it says nothing about events without the field, so that such events may be broken."""
+        return not (self.has_null or self.is_negated)
+
+    def matches(self, value: object) -> bool:
+        """Return whether a field with this value counts. An object or a list is a value, but equals none."""
+        if isinstance(value, Decimal):
+            value = _read_number(str(value))
+
+        if value is None or value == "":
+            is_listed = self.has_null
+        elif isinstance(value, str):
+            is_listed = value in self.texts or (bool(self.numbers) and _read_number(value) in self.numbers)
+        else:
+            is_listed = value in self.numbers or value in self.quoted_numbers
+        return is_listed != self.is_negated
 
     def holds(self, texts: Mapping[str, str], numbers: Mapping[str, float]) -> bool:
         """Return whether an event with these attributes and values counts."""
-        if self.field in numbers:
-            return numbers[self.field] in self.numbers
-        return texts.get(self.field) in self.texts
+        return self.matches_stored(texts.get(self.field), numbers.get(self.field))
+
+    def matches_stored(self, text: str | None, number: float | None) -> bool:
+        """Return the same, given the field's attribute and value. The value counts, unless the text is its spelling."""
+        if number is None or (text is not None and as_number(text) == number):
+            return self.matches(text)
+        return self.matches(number)
+
+
+def _read_number(text: str) -> float | None:
+    number = as_number(text)
+    if isinstance(number, str):
+        return BOOLEAN_WORDS.get(text.strip().lower())
+    exact = Decimal(text) if text.removeprefix("-").isdigit() else None
+    return float(number) if exact is None else int(exact)
+
+
+def _validate(wanted: object) -> object:
+    Condition.of("", wanted)
+    return wanted
+
+
+Wanted = Annotated[Any, AfterValidator(_validate), WithJsonSchema({"anyOf": [_VALUES, _NEGATION]})]
+"""A field's entry in `where`, as files have it."""

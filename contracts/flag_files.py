@@ -13,6 +13,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Dis
 from pydantic.alias_generators import to_camel
 
 from contracts.aggregates import Aggregate
+from contracts.conditions import Wanted
 from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
 from contracts.margins import MarginField
@@ -49,12 +50,6 @@ def _plain(value: object) -> object:
     return value
 
 
-def _listed(values: object) -> object:
-    return tuple(values) if isinstance(values, list | tuple) else (values,)
-
-
-_PLAIN_TYPES: Final = ["string", "number", "boolean"]
-
 VariationName = Annotated[
     Name,
     BeforeValidator(_variation),
@@ -67,12 +62,6 @@ TablePath = Annotated[str, Field(min_length=1, max_length=2048)]
 Share = Annotated[float, Field(ge=0, le=1)]
 UnitCount = Annotated[int, Field(ge=1)]
 PlainValue = Annotated[str | bool | float, BeforeValidator(_plain)]
-Wanted = Annotated[
-    tuple[PlainValue, ...],
-    Field(min_length=1),
-    BeforeValidator(_listed),
-    WithJsonSchema({"type": [*_PLAIN_TYPES, "array"], "items": {"type": _PLAIN_TYPES}, "minItems": 1}),
-]
 
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]

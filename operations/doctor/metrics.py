@@ -89,7 +89,7 @@ def _unmet(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     for condition in _conditions(metric) if len(named) >= LEAST_RECORDS else ():
         field = condition.field
         texts = {event.attributes[field] for event in named if field in event.attributes}
-        if not texts and not any(field in event.values for event in named):
+        if condition.needs_field and not texts and not any(field in event.values for event in named):
             others = {name for event in named for name in (*event.values, *(odd.name for odd in event.odd))}
             alike = most_alike(field, others)
             return f"no {metric.event} has {field}, which where names{f'; did you mean {alike}?' if alike else ''}"

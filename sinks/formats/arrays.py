@@ -98,17 +98,22 @@ def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
     return keys, values, pc.list_parent_indices(lists).to_numpy()
 
 
+def lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
+    """Return the value of a key in each map; null without it."""
+    keys, values, row = entries(maps)
+    places = np.flatnonzero(Coded.of(keys).where(key.__eq__))
+    place_of_row = np.full(len(maps), -1)
+    place_of_row[row[places]] = places
+    return values.take(pa.array(place_of_row, mask=place_of_row < 0))
+
+
 def meet(conditions: Iterable[Condition], events: pa.Table) -> Booleans:
-    """Return which outcomes meet all conditions, by their `values` and `attributes`."""
+    """Return which events meet all conditions, by their `values` and `attributes`."""
     is_met = np.ones(len(events), np.bool_)
     for condition in conditions:
-        holds = np.zeros(len(events), np.bool_)
-        for column, wanted in (("attributes", condition.texts), ("values", condition.numbers)):  # a number prevails
-            names, values, row = entries(events[column])
-            is_field = Coded.of(names).where(condition.field.__eq__)
-            is_wanted = pc.is_in(values.filter(pa.array(is_field)), pa.array(wanted, values.type))
-            holds[row[is_field]] = np.array(is_wanted, np.bool_)
-        is_met &= holds
+        texts = Coded.of(lookup(events["attributes"], condition.field))
+        numbers = Coded.of(lookup(events["values"], condition.field))
+        is_met &= texts.paired(numbers).where(condition.matches_stored)
     return is_met
 
 

@@ -1,10 +1,13 @@
 """The `where` of metrics in SQL. `sinks.formats.arrays.meet` is the same in Arrow."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Final
 
-from contracts.conditions import OF_GUARDRAILS, Condition
+from contracts.conditions import BOOLEAN_WORDS, OF_GUARDRAILS, Condition
 from contracts.flags import Metric
 from sinks.query.sql_text import literal, quoted
+
+_EXACT: Final = 2**53  # doubles skip whole numbers beyond it
 
 Lookup = Callable[[str, str], str]
 """Returns the entry of a column with a name, both given as SQL."""
@@ -28,20 +31,53 @@ def meets(metric: Metric, lookup: Lookup = in_map) -> str:
             continue
         text = lookup("attributes", literal(condition.field))
         number = lookup('"values"', literal(condition.field))
-        tests.append(f"coalesce({_is_number_among(number, condition)}, {_is_text_among(text, condition)})")
+        is_text = f"{number} IS NULL"
+        if condition.quoted_numbers:
+            is_text += f" OR {number} = {_as_number(text)}"
+        is_listed = f"if({is_text}, {_is_text_listed(text, condition)}, {_is_number_listed(number, condition)})"
+        tests.append(_decide(is_listed, condition))
     return " AND ".join(tests) or "true"
 
 
 def is_among(cell: str, condition: Condition) -> str:
-    """Return whether a cell of any type has one of a condition's values; NULL if it is empty."""
-    number = f"coalesce(TRY_CAST({cell} AS DOUBLE), TRY_CAST({cell} AS BOOLEAN)::DOUBLE)"
-    return f"({_is_text_among(f'{cell}::VARCHAR', condition)} OR ({_is_number_among(number, condition)}) IS TRUE)"
+    """Return whether a cell of any type meets a condition; NULL if it is empty, and the condition needs a value."""
+    text = f"{cell}::VARCHAR"
+    is_listed = _is_text_listed(text, condition)
+    if condition.quoted_numbers:
+        is_listed += f" OR (typeof({cell}) <> 'VARCHAR' AND {_spells(text, condition.quoted_numbers)})"
+    return _decide(f"({is_listed})", condition)
 
 
-def _is_text_among(text: str, condition: Condition) -> str:
-    return f"{text} IN ({', '.join(map(literal, condition.texts))})"
+def _decide(is_listed: str, condition: Condition) -> str:
+    """Apply `null` and `not`, given a test that is NULL without a value."""
+    if condition.needs_field:
+        return is_listed
+    return f"(coalesce({is_listed}, {condition.has_null}) <> {condition.is_negated})"
 
 
-def _is_number_among(number: str, condition: Condition) -> str:
-    listed = [f"'{value!r}'::DOUBLE" for value in condition.numbers] or ["'NaN'::DOUBLE"]  # which no event has
-    return f"{number} IN ({', '.join(listed)})"
+def _is_text_listed(text: str, condition: Condition) -> str:
+    is_listed = f"nullif({text}, '') IN ({', '.join(map(literal, condition.texts or ['']))})"
+    if condition.numbers:
+        is_listed += f" OR {_spells(text, condition.numbers)}"
+    return is_listed
+
+
+def _is_number_listed(number: str, condition: Condition) -> str:
+    listed = [f"'{value!r}'::DOUBLE" for value in (*condition.numbers, *condition.quoted_numbers)]
+    return f"{number} IN ({', '.join(listed)})" if listed else "false"
+
+
+def _spells(text: str, numbers: Iterable[float]) -> str:
+    """Return whether a text is one of these numbers."""
+    tests = []
+    for number in numbers:
+        if isinstance(number, int) and abs(number) >= _EXACT:
+            tests.append(f"{text} = '{number}'")
+        else:
+            tests.append(f"{_as_number(text)} = '{number!r}'::DOUBLE")
+    return f"({' OR '.join(tests)}) IS TRUE"
+
+
+def _as_number(text: str) -> str:
+    words = ", ".join(f"'{word}': {number:g}" for word, number in BOOLEAN_WORDS.items())
+    return f"coalesce(TRY_CAST({text} AS DOUBLE), MAP {{{words}}}[lower(trim({text}))])"
