@@ -1,41 +1,127 @@
-"""The aggregates of metrics, and what is true of each. `make lint` names the places that compute them."""
+"""The aggregates of metrics. Facts, views, readouts and rollback rules all compute them from this table.
 
-from typing import Final, Literal, NamedTuple, assert_never, get_args
+To add one, name it in `Aggregate` and describe it in `_TRAITS`. The audit has its own definitions on purpose.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final, Literal, NamedTuple, get_args
+
+import numpy as np
+import numpy.typing as npt
 
 Aggregate = Literal["last", "first", "any", "all", "sum", "max", "min", "mean", "count", "happened"]
+
+AGGREGATES: Final[tuple[Aggregate, ...]] = get_args(Aggregate)
+
+_Floats = npt.NDArray[np.float64]
+_Integers = npt.NDArray[np.integer]
+
+
+class Reduction(NamedTuple):
+    """How several readings become one number."""
+
+    sql: str
+    """Of the column `{value}`, in rows that have `event_time` and `checksum`."""
+    of_groups: Callable[[_Floats, _Integers, _Integers], _Floats]
+    """Takes readings, the group of each, and the size of each group. An empty group may get any value."""
+    of_ranges: Callable[[_Floats, _Integers, _Integers], _Floats]
+    """Takes readings in order of time, and the starts and stops of ranges, which may overlap. None is empty."""
+    trend: Literal["rises", "falls"] | None = None
+    """What further events do to it."""
+    picks: Literal["first", "last", "max", "min"] | None = None
+    """The one reading that decides; None if all do."""
 
 
 class Traits(NamedTuple):
     """What is true of an aggregate, whatever the events."""
 
-    is_answer: bool
-    """It makes or keeps a boolean, so that a proportion may have it."""
-    reads_values: bool
-    """It needs a field. Others only count events, so that units without one have 0."""
-    weighs_all: bool
-    """Every event changes it, so that none can be replaced by a harmless one."""
-    grows: bool
-    """It grows or falls with the number of events, so that it is not known before the metric's window has ended."""
+    reduction: Reduction
+    reads_values: bool = True
+    """It needs a field. Others read 1 for each event, and units without any have 0."""
+    is_boolean: bool = False
+    """A result above 0 is yes, and any other is no."""
+
+    @property
+    def is_answer(self) -> bool:
+        """It makes or keeps a boolean, so that a proportion may have it."""
+        return self.reduction.picks is not None
+
+    @property
+    def grows(self) -> bool:
+        """It grows or falls with the number of events, so that it is not known before its window has ended."""
+        return self.reduction.trend is not None
+
+    @property
+    def is_ordered(self) -> bool:
+        """It depends on the order of events."""
+        return self.reduction.picks in {"first", "last"}
 
 
 def traits(aggregate: Aggregate) -> Traits:
-    """Return what is true of an aggregate."""
-    match aggregate:
-        case "first" | "last":
-            found = Traits(is_answer=True, reads_values=True, weighs_all=False, grows=False)
-        case "any" | "all" | "max" | "min":
-            found = Traits(is_answer=True, reads_values=True, weighs_all=False, grows=True)
-        case "mean":
-            found = Traits(is_answer=False, reads_values=True, weighs_all=True, grows=False)
-        case "sum":
-            found = Traits(is_answer=False, reads_values=True, weighs_all=True, grows=True)
-        case "count":
-            found = Traits(is_answer=False, reads_values=False, weighs_all=True, grows=True)
-        case "happened":
-            found = Traits(is_answer=True, reads_values=False, weighs_all=False, grows=True)
-        case _:
-            assert_never(aggregate)
-    return found
+    return _TRAITS[aggregate]
 
 
-AGGREGATES: Final[tuple[Aggregate, ...]] = get_args(Aggregate)
+def _last_of_groups(values: _Floats, group: _Integers, sizes: _Integers) -> _Floats:
+    result = np.zeros(len(sizes))
+    result[group] = values  # of several assignments to a group, NumPy keeps the last
+    return result
+
+
+def _extreme_of_groups(extreme: np.ufunc, values: _Floats, group: _Integers, sizes: _Integers) -> _Floats:
+    result = _last_of_groups(values, group, sizes)
+    extreme.at(result, group, values)
+    return result
+
+
+def _fold_ranges(fold: np.ufunc, values: _Floats, start: _Integers, stop: _Integers) -> _Floats:
+    # `reduceat` also folds the gap from each stop to the next start. In order of start, these gaps never overlap.
+    order = np.argsort(start, kind="stable")
+    limits = np.column_stack([start[order], stop[order]]).ravel()
+    result = np.empty(len(start))
+    result[order] = fold.reduceat(np.append(values, 0.0), limits)[::2]
+    return result
+
+
+_LAST: Final = Reduction(
+    "arg_max({value}, row(event_time, checksum))",
+    _last_of_groups,
+    lambda values, _start, stop: values[stop - 1],
+    picks="last",
+)
+_FIRST: Final = Reduction(
+    "arg_min({value}, row(event_time, checksum))",
+    lambda values, group, sizes: _last_of_groups(values[::-1], group[::-1], sizes),
+    lambda values, start, _stop: values[start],
+    picks="first",
+)
+_MAX: Final = Reduction(
+    "max({value})", partial(_extreme_of_groups, np.maximum), partial(_fold_ranges, np.maximum), "rises", "max"
+)
+_MIN: Final = Reduction(
+    "min({value})", partial(_extreme_of_groups, np.minimum), partial(_fold_ranges, np.minimum), "falls", "min"
+)
+_SUM: Final = Reduction(
+    "sum({value})",
+    lambda values, group, sizes: np.asarray(np.bincount(group, values, len(sizes)), float),
+    partial(_fold_ranges, np.add),
+    "rises",
+)
+_MEAN: Final = Reduction(
+    "avg({value})",
+    lambda values, group, sizes: _SUM.of_groups(values, group, sizes) / np.maximum(sizes, 1),
+    lambda values, start, stop: _SUM.of_ranges(values, start, stop) / (stop - start),
+)
+
+_TRAITS: Final[Mapping[Aggregate, Traits]] = {
+    "last": Traits(_LAST),
+    "first": Traits(_FIRST),
+    "any": Traits(_MAX, is_boolean=True),
+    "all": Traits(_MIN, is_boolean=True),
+    "sum": Traits(_SUM),
+    "max": Traits(_MAX),
+    "min": Traits(_MIN),
+    "mean": Traits(_MEAN),
+    "count": Traits(_SUM, reads_values=False),
+    "happened": Traits(_MAX, reads_values=False, is_boolean=True),
+}

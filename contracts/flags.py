@@ -383,7 +383,7 @@ def _metric(name: str, of: MetricDefinition, role: Role, flag_key: str) -> Metri
     reads: MetricSource = "table" if of.columns else "guardrail" if of.guardrail else "outcome"
     fields = {"outcome": of.field, "guardrail": "value", "table": of.columns.value if of.columns else None}
     aggregate: Aggregate = "mean" if of.aggregate == "each" else of.aggregate
-    has_amounts = of.kind != "proportion" and traits(aggregate).reads_values and aggregate not in {"any", "all"}
+    has_amounts = of.kind != "proportion" and traits(aggregate).reads_values and not traits(aggregate).is_boolean
     return Metric(
         name=name,
         event=of.guardrail or of.event or "",

@@ -14,10 +14,11 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from contracts.aggregates import traits
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
 from sinks.formats.arrays import Coded, Integers, entries, is_shared, meet, offsets, times
-from sinks.unit_values.aggregating import Numbers, aggregate_by
+from sinks.unit_values.aggregating import Numbers, aggregate_groups
 
 OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The columns that metrics need of outcomes."""
@@ -211,11 +212,10 @@ def _reduce(metric: Coded, slot: Integers, value: Numbers) -> Numbers:
     """Return the value of each slot, given its metric, and the slot and value of each reading."""
     result = np.zeros(len(metric.codes))
     sizes = np.bincount(slot, minlength=len(result))
-    for aggregate in {declared.aggregate for declared in metric.values}:
-        has_aggregate = metric.where(lambda metric, wanted=aggregate: metric.aggregate == wanted)
-        chosen = np.flatnonzero(has_aggregate[slot])
+    for (aggregate, kind), example in {(each.aggregate, each.kind): each for each in metric.values}.items():
+        is_alike = metric.where(lambda metric, wanted=(aggregate, kind): (metric.aggregate, metric.kind) == wanted)
+        chosen = np.flatnonzero(is_alike[slot])
         if len(chosen):
-            np.copyto(result, aggregate_by(aggregate, slot[chosen], value[chosen], sizes), where=has_aggregate)
-
-    is_proportion = metric.where(lambda metric: metric.kind == "proportion")
-    return np.where(is_proportion, np.clip(result, 0, 1), result)  # a thumbs-down of -1 counts as 0
+            readings = value[chosen] if traits(aggregate).reads_values else np.ones(len(chosen))
+            np.copyto(result, aggregate_groups(example, readings, slot[chosen], sizes), where=is_alike)
+    return result

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 import duckdb
 import msgspec
 
+from contracts.aggregates import traits
 from contracts.flags import Metric
 from contracts.times import to_datetime
 from readout.observed import ordered
@@ -148,16 +149,16 @@ def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
 
     if len(rows) < 2:  # noqa: PLR2004
         return rows
-    match metric.aggregate:
+    match traits(metric.aggregate).reduction.picks:
         case "last":
             return [max(rows, key=lambda row: (row["time"], row["tiebreak"]))]
         case "first":
             return [min(rows, key=lambda row: (row["time"], row["tiebreak"]))]
-        case "any" | "happened" | "max":
+        case "max":
             return [max(rows, key=value)]
-        case "all" | "min":
+        case "min":
             return [min(rows, key=value)]
-        case "sum" | "mean" | "count":
+        case None:
             return rows
 
 

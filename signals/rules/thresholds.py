@@ -141,7 +141,7 @@ class RateDetector(Detector[_Rule]):
     def _without_harm(self, seen: Observations, until: Sequence[int]) -> Observations:
         """Return the events with harmless values up to a time in each variation, or without these events."""
         is_old = seen.time < np.array(until)[seen.variation]
-        if self.metric.kind == "mean" or traits(self.metric.aggregate).weighs_all:
+        if self.metric.kind == "mean" or not traits(self.metric.aggregate).is_answer:
             return seen.at(~is_old)
         return replace(seen, value=np.where(is_old, -np.inf if self.is_upper else np.inf, seen.value))
 

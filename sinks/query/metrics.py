@@ -7,14 +7,13 @@ from typing import Final, assert_never
 from contracts.aggregates import Aggregate, traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from sinks.query.conditions import in_entries, in_map, meets
+from sinks.unit_values.aggregating import aggregate_sql, as_counted_sql
 
 EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
 
 MOST_COUNTED: Final = 255
 """Of a unit's answers and events, where these are compared. That takes a byte each."""
-
-_ENDS: Final = ("first", "last")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +33,11 @@ class Column:
     @property
     def aggregate(self) -> str:
         """The SQL aggregate of a unit's readings. A reading of a `count` is 1, or the count that a fact holds."""
-        return aggregated("sum" if self.metric.aggregate == "count" else self.metric.aggregate, self.name, "checksum")
+        return aggregate_sql(self.metric, self.name)
+
+    @property
+    def reads_values(self) -> bool:
+        return traits(self.metric.aggregate).reads_values
 
     def meets(self, *, has_maps: bool) -> str:
         """Return the SQL for whether an event meets the metric's conditions, in a view with maps or with entries."""
@@ -43,7 +46,7 @@ class Column:
     @property
     def counted(self) -> str:
         """The SQL for a unit's aggregate as the metric counts it."""
-        return as_counted(self.metric, self.name)
+        return as_counted_sql(self.metric, self.name)
 
     @property
     def may_report_calls(self) -> bool:
@@ -95,7 +98,7 @@ def needs_every_value(metric: Metric) -> bool:
 
 
 def _reads_every_value(metric: Metric) -> bool:
-    return traits(metric.aggregate).reads_values and metric.aggregate not in _ENDS
+    return traits(metric.aggregate).reads_values and not traits(metric.aggregate).is_ordered
 
 
 def aggregated(aggregate: Aggregate, value: str, tiebreak: str) -> str:

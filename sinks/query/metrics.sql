@@ -17,7 +17,7 @@ age BETWEEN {{ column.metric.least_age }} AND {{ column.metric.window_us - 1 }}
 {% macro reading(column, value) -%}
 {% if column.metric.field is none %}
 1::DOUBLE
-{%- elif column.metric.aggregate == "count" %}
+{%- elif not column.reads_values %}
 if({{ value }} IS NULL, 'NaN', 1::DOUBLE)
 {%- else %}
 coalesce({{ value }}, 'NaN')
@@ -35,7 +35,7 @@ if({{ is_read(column) }}, 1, NULL) *
 {% if column.metric.where %}
     CASE {{ column.meets(has_maps=has_maps) }}
         WHEN true THEN {{ value }}
-        WHEN false THEN {{ 0 if column.metric.aggregate in ("count", "happened") else "NULL" }}
+        WHEN false THEN {{ "NULL" if column.reads_values else 0 }}
         ELSE 'NaN'::DOUBLE
     END
 {% else %}

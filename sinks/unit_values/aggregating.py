@@ -1,44 +1,51 @@
-"""Aggregates arrays of readings by group, for the metrics of facts and of readouts."""
-
-from typing import assert_never
+"""Turns readings into the value of a metric: by group for facts and readouts, by range for rules, and in SQL."""
 
 import numpy as np
 import numpy.typing as npt
 
-from contracts.aggregates import Aggregate
+from contracts.aggregates import traits
+from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 
 Numbers = npt.NDArray[np.float64]
 
 
-def aggregate_by(aggregate: Aggregate, group: Integers, value: Numbers, sizes: npt.NDArray[np.integer]) -> Numbers:
-    """Return the aggregate of each group's values; NaN without any. `sizes` says how many each has.
+def aggregate_groups(metric: Metric, values: Numbers, group: Integers, sizes: npt.NDArray[np.integer]) -> Numbers:
+    """Return the metric of each group; NaN without readings. `sizes` says how many each has.
 
-    For `first` and `last`, the values of a group must be in order of time.
+    If the aggregate `is_ordered`, the readings of a group must be in order of time.
     """
-    if aggregate in {"any", "all"}:
-        value = (value > 0).astype(float)
+    reduced = traits(metric.aggregate).reduction.of_groups(values, group, sizes)
+    return np.where(sizes > 0, as_counted(metric, reduced), np.nan)
 
-    result = np.full(len(sizes), np.nan)
-    match aggregate:
-        case "first":
-            result[group[::-1]] = value[::-1]  # of several assignments to a group, NumPy keeps the last
-        case "last":
-            result[group] = value
-        case "count":
-            np.copyto(result, sizes, where=sizes > 0)
-        case "happened":
-            result[group] = 1
-        case "sum":
-            np.copyto(result, np.bincount(group, value, len(sizes)), where=sizes > 0)
-        case "mean":
-            np.divide(np.bincount(group, value, len(sizes)), sizes, result, where=sizes > 0)
-        case "max" | "any":
-            result[group] = value
-            np.maximum.at(result, group, value)
-        case "min" | "all":
-            result[group] = value
-            np.minimum.at(result, group, value)
-        case _:
-            assert_never(aggregate)
+
+def aggregate_ranges(metric: Metric, values: Numbers, start: Integers, stop: Integers) -> Numbers:
+    """Return the metric of each range of readings, which are in order of time; NaN for an empty one."""
+    filled = np.flatnonzero(stop > start)
+    result = np.full(len(start), np.nan)
+    result[filled] = as_counted(
+        metric, traits(metric.aggregate).reduction.of_ranges(values, start[filled], stop[filled])
+    )
     return result
+
+
+def aggregate_sql(metric: Metric, column: str) -> str:
+    """Return the metric of a column of readings, in rows that have `event_time` and `checksum`."""
+    if metric.per_call:
+        return f"avg({as_counted_sql(metric, column)})"
+    return as_counted_sql(metric, traits(metric.aggregate).reduction.sql.format(value=column))
+
+
+def as_counted(metric: Metric, values: Numbers) -> Numbers:
+    """Return values as the metric counts them. For a proportion, what is below 0 is no, and above 1 yes."""
+    if traits(metric.aggregate).is_boolean:
+        return (values > 0).astype(float)
+    return values.clip(0, 1) if metric.kind == "proportion" else values
+
+
+def as_counted_sql(metric: Metric, value: str) -> str:
+    if traits(metric.aggregate).is_boolean:
+        return f"({value} > 0)::DOUBLE"
+    if metric.kind == "proportion":  # DuckDB's `greatest` would turn NULL into 0
+        return f"CASE WHEN {value} < 0 THEN 0 WHEN {value} > 1 THEN 1 ELSE {value} END"
+    return value

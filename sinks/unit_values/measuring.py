@@ -1,24 +1,21 @@
 """Computes the metrics of entries from the readings in their metric windows."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.aggregates import Aggregate
+from contracts.aggregates import traits
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from sinks.formats.arrays import Booleans
 from sinks.query.metrics import MOST_COUNTED, Column, Source, needs_every_value
-from sinks.unit_values.aggregating import Numbers, aggregate_by
+from sinks.unit_values.aggregating import Numbers, aggregate_groups, as_counted
 from sinks.unit_values.entering import Entering
 from sinks.unit_values.pairs import Events, Pairs, first_rows, least
 
 _UNNAMED: Final = -1  # the variation of a reading without a flag
-
-_OF_READINGS: Final[Mapping[Aggregate, Aggregate]] = {"count": "sum", "happened": "any"}
-"""A reading of these is what it adds: 1, or 0 for an event that fails the conditions, or the count in a fact."""
 
 
 def measure(
@@ -70,16 +67,14 @@ def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bo
     known = read.having(~np.isnan(values))
 
     if metric.per_call:
-        singles = _as_counted(metric, values).take(known.event)
-        yield "", aggregate_by("sum", known.entry, singles, known.counts)
+        singles = as_counted(metric, values).take(known.event)
+        yield "", np.where(known.counts > 0, np.bincount(known.entry, singles, known.entry_count), np.nan)
         yield "_size", known.counts
         if with_calls or metric.quantile:
             yield "_calls", _as_lists(singles, known)
     else:
         deciding = _deciding(metric, known, readings)
-        aggregate = _OF_READINGS.get(metric.aggregate, metric.aggregate)
-        total = aggregate_by(aggregate, deciding.entry, values.take(deciding.event), deciding.counts)
-        yield "", _as_counted(metric, total)
+        yield "", aggregate_groups(metric, values.take(deciding.event), deciding.entry, deciding.counts)
 
     if needs_every_value(metric):
         yield "_lacking", np.divide(read.counts - known.counts, np.maximum(read.counts, 1), dtype=np.float32)
@@ -89,17 +84,12 @@ def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bo
 
 def _deciding(metric: Metric, pairs: Pairs, readings: Events) -> Pairs:
     """Return the pairs that an aggregate depends on. The checksum orders those of one time, and favours no value."""
-    if metric.aggregate not in {"first", "last"}:
+    if not traits(metric.aggregate).is_ordered:
         return pairs
     order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]
-    if metric.aggregate == "last":
+    if traits(metric.aggregate).reduction.picks == "last":
         order = [~column for column in order]
     return pairs.at(first_rows(pairs.entry, pairs.entry_count, *order))
-
-
-def _as_counted(metric: Metric, values: Numbers) -> Numbers:
-    """For a proportion, what is below 0 is no, and above 1 yes."""
-    return values.clip(0, 1) if metric.kind == "proportion" else values
 
 
 def _as_lists(values: Numbers, pairs: Pairs) -> pa.ListArray:
