@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import shutil
 import threading
 import weakref
@@ -14,7 +15,7 @@ from tempfile import mkdtemp
 
 from contracts.errors import StorageUnavailable
 from sinks.storage import StoredFile
-from sinks.storage.protocol import Sink, check_content, checked
+from sinks.storage.protocol import Sink, check_content, checked, last_of_each_directory
 
 __all__ = ["MemoryStorage"]
 
@@ -76,6 +77,10 @@ class MemoryStorage:
     def read(self, name: str) -> bytes:
         with self._calling("read", name):
             return self._file(name)
+
+    def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
+        names = last_of_each_directory(filter(pattern.fullmatch, self.list(directory)))
+        return {name: self.read(name) for name in names}
 
     def source(self, file: StoredFile) -> str:
         """See `Storage.source`: a copy in a temporary directory."""

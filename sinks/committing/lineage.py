@@ -7,6 +7,7 @@ finds its number taken, or higher ones, and is fenced.
 import json
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from contracts.errors import DamagedFile, Fenced, LakeError
@@ -16,6 +17,8 @@ from sinks.storage import Storage, parallel
 LAKE_FILE: Final = "lake.json"
 
 _MANIFEST: Final = re.compile(r"manifests/p(\d{5,})/(\d{12})\.json")
+
+_last_parsed: dict[str, tuple[bytes, Manifest]] = {}  # by directory
 
 
 class Lineage:
@@ -30,7 +33,7 @@ class Lineage:
         self.directory = f"manifests/p{partition:05d}"
 
     def name(self, seq: int) -> str:
-        return f"{self.directory}/{seq:012d}.json"
+        return manifest_name(self.partition, seq)
 
     def seqs(self) -> list[int]:
         """Return the numbers of the manifests that are kept, lowest first."""
@@ -62,12 +65,7 @@ class Lineage:
         `FileNotFoundError` if there is none, `DamagedFile` if its content is not what was written under that name.
         """
         name = self.name(seq)
-        manifest = Manifest.from_bytes(self._storage.read(name), name)
-        if (manifest.partition, manifest.seq) != (self.partition, seq):
-            raise DamagedFile(
-                f"{name} holds manifest {manifest.seq} of partition {manifest.partition}; restore it from a backup"
-            )
-        return manifest
+        return _parse(name, self._storage.read(name))
 
     def commit(self, manifest: Manifest) -> None:
         """Make the manifest the newest, durably; `Fenced` if another writer was first.
@@ -107,6 +105,10 @@ class Lineage:
         )
 
 
+def manifest_name(partition: int, seq: int) -> str:
+    return f"manifests/p{partition:05d}/{seq:012d}.json"
+
+
 def generation_file(generation: int) -> str:
     """Return the name of the file whose creation starts a generation."""
     return f"generations/{generation:06d}.json"
@@ -123,16 +125,16 @@ def lineages(storage: Storage) -> list[Lineage]:
     return [Lineage(storage, partition) for partition in sorted({int(match[1]) for match in matches if match})]
 
 
-def newest_manifests(storage: Storage, known: Iterable[Manifest] = ()) -> list[Manifest]:
+def newest_manifests(storage: Storage, _known: Iterable[Manifest] = ()) -> list[Manifest]:
     """Return the newest manifest of every partition that has one, by partition.
 
-    All are of the current generation, and together they name the table files of all generations. Those `known` that are
-    still the newest are not read again.
+    All are of the current generation, and together they name the table files of all generations. A process downloads
+    and parses each manifest once.
     """
-    manifests = _newest_of_each(storage, [manifest for manifest in known if not manifest.sealed])
+    manifests = _newest_of_each(storage)
     # A switch of generations may have come between the listing and the reads, or between two reads.
     if any(manifest.generation > 1 for manifest in manifests) and not _are_one_generation(manifests):
-        manifests = _newest_of_each(storage, ())
+        manifests = _newest_of_each(storage)
         if not _are_one_generation(manifests):
             raise DamagedFile("manifests/ lacks a partition of the current generation; restore the lake from a backup")
     return [manifest for manifest in manifests if not manifest.is_placeholder]
@@ -145,13 +147,27 @@ def _are_one_generation(manifests: Sequence[Manifest]) -> bool:
     return len({manifest.generation for manifest in in_use}) == 1 and counts == {len(in_use)}
 
 
-def _newest_of_each(storage: Storage, known: Iterable[Manifest]) -> list[Manifest]:
-    matches = filter(None, map(_MANIFEST.fullmatch, storage.list("manifests")))
-    newest = {int(match[1]): int(match[2]) for match in matches}  # the last of each partition
-    found = {manifest.partition: manifest for manifest in known if newest.get(manifest.partition) == manifest.seq}
-    changed = [Lineage(storage, partition) for partition in newest if partition not in found]
-    found |= {manifest.partition: manifest for manifest in parallel(Lineage.newest, changed) if manifest is not None}
-    return [manifest for _, manifest in sorted(found.items())]
+def _newest_of_each(storage: Storage) -> list[Manifest]:
+    with suppress(FileNotFoundError):  # it was pruned after the listing
+        contents = storage.read_newest("manifests", _MANIFEST)
+        manifests = [_parse(name, content) for name, content in contents.items()]
+        if not any(manifest.sealed for manifest in manifests):  # otherwise its successor may be staged
+            return manifests
+    return [*filter(None, parallel(Lineage.newest, lineages(storage)))]
+
+
+def _parse(name: str, content: bytes) -> Manifest:
+    """Return the manifest in a file. Raises DamagedFile if that is not what was written under this name."""
+    directory = name.rpartition("/")[0]
+    known_content, manifest = _last_parsed.get(directory, (None, None))
+    if manifest is None or content != known_content:
+        manifest = Manifest.from_bytes(content, name)
+        _last_parsed[directory] = content, manifest
+    if name != manifest_name(manifest.partition, manifest.seq):
+        raise DamagedFile(
+            f"{name} holds manifest {manifest.seq} of partition {manifest.partition}; restore it from a backup"
+        )
+    return manifest
 
 
 def open_lake(storage: Storage, new_id: Callable[[], str]) -> str:

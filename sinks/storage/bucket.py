@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from itertools import chain
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,10 +19,11 @@ from obstore.store import AzureStore, from_url
 
 from contracts.errors import SettingsError, StorageUnavailable
 from sinks.extras import remedy
-from sinks.storage.file_cache import FileCache
-from sinks.storage.protocol import Sink, StoredFile, check_content, checked, one_line, parallel
+from sinks.storage.file_cache import cache_of
+from sinks.storage.protocol import Sink, StoredFile, check_content, checked, last_of_each_directory, one_line, parallel
 
 if TYPE_CHECKING:
+    from obstore import ObjectMeta
     from obstore.store import ClientConfig, ObjectStore, RetryConfig, S3CredentialProvider
 
 _CLIENT: Final["ClientConfig"] = {"allow_http": True, "connect_timeout": "5s", "timeout": "30s"}
@@ -54,7 +55,7 @@ _PART_BYTES: Final = 16 << 20
 class BucketStorage:
     """A prefix of a bucket that all workers share.
 
-    Files that this process wrote or read stay in a cache on the local disk, so that closes do not fetch them again.
+    Files that this process wrote or read stay in a cache on the local disk, so that it fetches none twice.
     """
 
     listing_s = 0.0
@@ -63,7 +64,7 @@ class BucketStorage:
         """Read and write nothing yet. Raises SettingsError if the URL or its settings are wrong."""
         self.url = url.rstrip("/")
         self._store = client_of(self.url)
-        self._cache = FileCache()
+        self._cache = cache_of(self.url)
         self._conditional = False  # whether the store was seen to refuse a name that exists
 
     def create_once(self, name: str, data: bytes) -> bool:
@@ -99,6 +100,21 @@ class BucketStorage:
         with faults("read", f"{self.url}/{name}"):
             return bytes(self._store.get(checked(name)).bytes())
 
+    def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
+        """See `Storage.read_newest`; a file is downloaded only if the listing shows an unknown ETag."""
+        versions = {each["path"]: each["e_tag"] for each in self._listing(directory)}
+
+        def read(name: str) -> bytes:
+            version = versions[name]
+            content = self._cache.piece(name, version) if version else None
+            if content is None:
+                content = self.read(name)
+                self._cache.add_piece(name, str(version), content)
+            return content
+
+        names = last_of_each_directory(filter(pattern.fullmatch, versions))
+        return dict(zip(names, parallel(read, names), strict=True))
+
     def source(self, file: StoredFile) -> str:
         """See `Storage.source`: the path of a local copy."""
         path = self._cache.path(file.name)
@@ -120,11 +136,7 @@ class BucketStorage:
         return False
 
     def list(self, *directories: str) -> list[str]:
-        def listed(directory: str) -> Iterable[str]:
-            with faults("list", f"{self.url}/{directory}"):
-                return [each["path"] for page in self._store.list(f"{checked(directory)}/") for each in page]
-
-        return sorted(chain.from_iterable(parallel(listed, directories)))
+        return sorted(each["path"] for listing in parallel(self._listing, directories) for each in listing)
 
     def copy(self, sources: Mapping[str, str]) -> None:
         def copy(name: str) -> None:
@@ -149,6 +161,10 @@ class BucketStorage:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
         self._cache.forget(*names)
+
+    def _listing(self, directory: str) -> Iterable["ObjectMeta"]:
+        with faults("list", f"{self.url}/{directory}"):
+            return [each for page in self._store.list(f"{checked(directory)}/") for each in page]
 
     def _copy(self, source: str, name: str) -> None:
         """Let the store copy the object; on Azure, send it again.
@@ -196,6 +212,11 @@ def client_of(url: str) -> "ObjectStore":
 
     Raises SettingsError if the URL or another setting is wrong.
     """
+    return _client(url, frozenset(os.environ.items()))
+
+
+@lru_cache(maxsize=16)  # a client keeps its connections and its temporary credentials
+def _client(url: str, _environment: object) -> "ObjectStore":
     if re.search(r"[?#*[]", url):  # of a query or a pattern
         raise SettingsError(f"EVIDENCE_LAKE={url}: must not contain ?, #, * or [; write s3://bucket/prefix")
     endpoint = os.environ.get("AWS_ENDPOINT_URL")

@@ -1,25 +1,26 @@
 """The files of a bucket as DuckDB reads them: only the parts that a query needs, and nothing can be written."""
 
+import io
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
+from functools import partial
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final
 
 from fsspec import AbstractFileSystem
-from fsspec.spec import AbstractBufferedFile
 from fsspec.utils import glob_translate
 
 from sinks.storage.bucket import client_of, faults
+from sinks.storage.file_cache import FileCache, cache_of
 from sinks.storage.protocol import StoredFile
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
+    from typing_extensions import Buffer
 
-_SMALL_BYTES: Final = 256 << 10
-"""Files up to this size are fetched whole and once. DuckDB asks for several ranges of a file in each query."""
-
-_MOST_KEPT_BYTES: Final = 64 << 20
-"""Memory for small files; further ones are read by range."""
+BLOCK_BYTES: Final = 256 << 10
+"""Files are downloaded and cached in blocks of this size."""
 
 
 class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
@@ -30,21 +31,20 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
 
     cachable = False  # by fsspec, among all that have equal arguments
 
-    def __init__(self, url: str, known: Iterable[StoredFile] = ()) -> None:
-        """Treat the `known` files as listed."""
+    def __init__(self, url: str, known: Iterable[StoredFile] | None = None) -> None:
+        """For a lake, give the `known` files: they count as listed, and stay in the cache of the process."""
         super().__init__()
         self.protocol = url.partition(":")[0]
         self._url = url.rstrip("/")
         self.store = client_of(self._url)
-        self._small_files: dict[str, bytes] = {}
-        self._kept_bytes = 0
+        self._cache = FileCache() if known is None else cache_of(self._url)
         self._listed: dict[str, ObjectMeta] = {}
-        for file in known:
+        for file in known or ():
             self._listed[f"{self._url}/{file.name}"] = {
                 "path": file.name,
                 "size": file.size,
                 "last_modified": datetime.fromtimestamp(0, UTC),
-                "e_tag": None,
+                "e_tag": str(file.crc32),
                 "version": None,
             }
 
@@ -71,17 +71,14 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
     def open(self, path: str, mode: str = "rb", **_: object) -> "_File":
         if mode != "rb":
             raise PermissionError(f"{path}: a query does not write to the lake's bucket; name a local file")
-        return _File(self, path, cache_type="none", size=self._about(path)["size"])
+        return _File(partial(self.read_range, path), self._about(path)["size"])
 
     def read_range(self, path: str, start: int, end: int) -> bytes:
         """Return a part of a file."""
-        size = self._about(path)["size"]
-        if path not in self._small_files:
-            if size > _SMALL_BYTES or self._kept_bytes >= _MOST_KEPT_BYTES:
-                return self._fetch(path, start, min(end, size))
-            self._small_files[path] = self._fetch(path, 0, size)
-            self._kept_bytes += size
-        return self._small_files[path][start:end]
+        end = min(end, self._about(path)["size"])
+        first = start - start % BLOCK_BYTES
+        blocks = self._read_blocks(path, range(first, end, BLOCK_BYTES))
+        return b"".join(blocks)[start - first : end - first]
 
     def name(self, path: str) -> str:
         """Return the name in the lake; other places of the bucket cannot be read."""
@@ -89,9 +86,20 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
             raise PermissionError(f"{path} is not in the lake {self._url}; copy it to a local file to query it")
         return path.removeprefix(f"{self._url}/")
 
-    def _fetch(self, path: str, start: int, end: int) -> bytes:
-        with faults("read", path):
-            return bytes(self.store.get_range(self.name(path), start=start, end=end))
+    def _read_blocks(self, path: str, starts: range) -> list[bytes]:
+        """Return the blocks at these offsets. Those that are not cached and adjacent take one request."""
+        name, about = self.name(path), self._about(path)
+        labels = {start: f"{about['e_tag']} {about['last_modified']} {start}" for start in starts}
+        blocks = {start: block for start in starts if (block := self._cache.piece(name, labels[start]))}
+
+        if missing := [start for start in starts if start not in blocks]:
+            ends = [min(start + BLOCK_BYTES, about["size"]) for start in missing]
+            with faults("read", path):
+                fetched = self.store.get_ranges(name, starts=missing, ends=ends)
+            for start, content in zip(missing, fetched, strict=True):
+                blocks[start] = bytes(content)
+                self._cache.add_piece(name, labels[start], blocks[start])
+        return [blocks[start] for start in starts]
 
     def _about(self, path: str) -> "ObjectMeta":
         if path not in self._listed:
@@ -100,9 +108,44 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         return self._listed[path]
 
 
-class _File(AbstractBufferedFile):  # type: ignore[misc]
-    """A file that is read a range at a time, without reading ahead: DuckDB collects what it needs into few ranges."""
+class _File(io.RawIOBase):
+    """A file that is read a range at a time, without reading ahead: DuckDB collects what it needs into few ranges.
 
-    def _fetch_range(self, start: int, end: int) -> bytes:
-        files: BucketFiles = self.fs
-        return files.read_range(self.path, start, end)
+    DuckDB reads a range by `seek` and `read`, from several threads at once. So a read begins where its own thread has
+    sought, or else where the last read ended.
+    """
+
+    def __init__(self, read_range: Callable[[int, int], bytes], size: int) -> None:
+        self._read_range = read_range
+        self._size = size
+        self._position = 0
+        self._sought: dict[int, int] = {}  # by thread
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        position = offset + (0, self._position, self._size)[whence]
+        self._position = self._sought[get_ident()] = position
+        return position
+
+    def tell(self) -> int:
+        return self._position
+
+    def read(self, size: int = -1) -> bytes:
+        start = self._sought.pop(get_ident(), None)
+        if start is None:  # the file is read in sequence, by any thread
+            start = self._position
+            self._sought.clear()
+        content = self._read_range(start, self._size if size < 0 else start + size)
+        self._position = start + len(content)
+        return content
+
+    def readinto(self, buffer: "Buffer") -> int:
+        view = memoryview(buffer).cast("B")
+        content = self.read(len(view))
+        view[: len(content)] = content
+        return len(content)
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True

@@ -1,54 +1,62 @@
-"""Copies of files of a bucket on the local disk, for as long as the process runs."""
+"""Copies of a bucket's files on the local disk, so that a process downloads each only once.
+
+The directory is the only state: a copy appears by an atomic rename, and its modification time is its last use. So
+threads and child processes share a cache without locks.
+"""
 
 import os
 import shutil
-import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
+from hashlib import blake2b
 from pathlib import Path
-from tempfile import NamedTemporaryFile, gettempdir, mkdtemp
 from typing import IO, Final, NamedTuple
+from uuid import uuid4
 
-from contracts.errors import StorageUnavailable
+from sinks.storage.temporary import process_directory, temporary_faults
 
 MOST_BYTES: Final = 4 << 30
-"""Beyond this, files are deleted that were not used for the longest time."""
+"""Beyond this, the least recently used copies are deleted."""
 
 IN_USE_S: Final = 600.0
-"""A close may still read a file that it asked for so long ago."""
+"""A close or a compaction may still open a path that it asked for so long ago."""
 
-_PREFIX: Final = "evidence-cache-"
-"""Begins the name of a cache's directory; the ID of its process follows."""
+UNLISTED_S: Final = 30.0
+"""A file that no manifest lists stays for so long after its last use: its checkpoint may not be committed yet."""
+
+_PARENT: Final = "_EVIDENCE_PARENT_DIRECTORY"
+_PIECE: Final = ".piece"
+_DRAFT: Final = ".draft"
+_SIZE_CHECKS: Final = 32  # while as many bytes are added as the cache may hold
 
 
 class _Copy(NamedTuple):
-    path: Path
-    size: int
     used_at: float
+    size: int
+    path: Path
 
 
 class FileCache:
-    """Files by name, in a temporary directory. Threads may share it."""
+    """Files by name: whole ones, which readers open by their path, and small pieces, which they get as bytes."""
 
-    def __init__(self, most_bytes: int = MOST_BYTES, clock: Callable[[], float] = time.monotonic) -> None:
-        """Create the directory with the first file; `clock` returns seconds."""
+    def __init__(self, key: str = "", most_bytes: int = MOST_BYTES, clock: Callable[[], float] = time.time) -> None:
+        """Caches with the same `key` have the same files. Without one, the files are deleted with this object."""
+        self._key = key
+        self._name = _digest(key) if key else uuid4().hex
         self._most_bytes = most_bytes
         self._clock = clock
-        self._directory = ""
-        self._copies: dict[str, _Copy] = {}  # the latest use last
-        self._lock = threading.RLock()
+        self._unchecked_bytes = most_bytes  # a child process may find the cache full
 
     def path(self, name: str) -> Path | None:
         """Return where the file is; None if it is not here."""
-        with self._lock:
-            copy = self._copies.pop(name, None)
-            if copy is None or not copy.path.exists():  # some systems clean their directory for temporary files
-                return None
-            self._copies[name] = copy._replace(used_at=self._clock())
-            return copy.path
+        path = self._place(name)
+        with suppress(FileNotFoundError):
+            self._touch(path)
+            return path
+        return None
 
     @contextmanager
     def adding(self, name: str) -> Iterator[IO[bytes]]:
@@ -56,62 +64,96 @@ class FileCache:
 
         Raises `StorageUnavailable` if the disk cannot take it.
         """
-        with self._lock:
-            if not (self._directory and Path(self._directory).is_dir()):
-                _delete_leftovers()
-                self._directory = mkdtemp(prefix=f"{_PREFIX}{os.getpid()}-")
-                weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
-        path = None
-        try:
-            with NamedTemporaryFile(dir=self._directory, suffix=f"-{name.rpartition('/')[2]}", delete=False) as file:
-                path = Path(file.name)
-                yield file
-            size = path.stat().st_size
-        except BaseException as error:
-            if path is not None:
-                path.unlink(missing_ok=True)
-            if isinstance(error, OSError):
-                raise StorageUnavailable(
-                    f"cannot write to {self._directory}: {error.strerror}; free space there, or name a larger "
-                    "disk in TMPDIR"
-                ) from error
-            raise
-        with self._lock:
-            if self.path(name) is None:
-                self._copies[name] = _Copy(path, size, self._clock())
-                self._shrink()
-            else:  # another thread was faster, and may be reading its copy
-                path.unlink()
+        with self._writing(self._place(name)) as file:
+            yield file
+
+    def piece(self, name: str, label: str) -> bytes | None:
+        """Return a version or a range of a file; None if it is not here."""
+        path = self._place(name, _digest(label) + _PIECE)
+        with suppress(FileNotFoundError):
+            self._touch(path)
+            return path.read_bytes()
+        return None
+
+    def add_piece(self, name: str, label: str, content: bytes) -> None:
+        """Keep a version or a range of a file. Raises `StorageUnavailable` if the disk cannot take it."""
+        with self._writing(self._place(name, _digest(label) + _PIECE)) as file:
+            file.write(content)
 
     def forget(self, *names: str) -> None:
-        """Delete the files that are here."""
-        with self._lock:
-            for copy in [self._copies.pop(name) for name in names if name in self._copies]:
+        """Delete the whole files that are here."""
+        for name in names:
+            self._place(name).unlink(missing_ok=True)
+
+    def retain(self, names: Iterable[str]) -> None:
+        """Delete all other files and their pieces, unless they were just used."""
+        kept = set(map(_digest, names))
+        unused_since = self._clock() - UNLISTED_S
+        for copy in self._copies():
+            is_listed = copy.path.name.partition("-")[0] in kept
+            if not is_listed and copy.used_at <= unused_since:
                 copy.path.unlink(missing_ok=True)
 
+    @contextmanager
+    def _writing(self, path: Path) -> Iterator[IO[bytes]]:
+        with temporary_faults():
+            with suppress(FileExistsError):
+                path.parent.mkdir()
+                if not self._key:
+                    weakref.finalize(self, shutil.rmtree, path.parent, ignore_errors=True)
+
+            # A draft is in the directory of its own process, and so is deleted if that is killed.
+            draft = process_directory() / f"{uuid4().hex}{_DRAFT}"
+            try:
+                with draft.open("xb") as file:
+                    yield file
+                self._unchecked_bytes += draft.stat().st_size
+                self._touch(draft)
+                draft.replace(path)
+            finally:
+                draft.unlink(missing_ok=True)
+
+        if self._unchecked_bytes * _SIZE_CHECKS >= self._most_bytes:
+            self._unchecked_bytes = 0
+            self._shrink()
+
     def _shrink(self) -> None:
-        unused, size = self._clock() - IN_USE_S, sum(copy.size for copy in self._copies.values())
-        for name, copy in [*self._copies.items()]:
-            if size <= self._most_bytes or copy.used_at > unused:
-                return
-            self.forget(name)
-            size -= copy.size
+        copies = sorted(self._copies())
+        excess = sum(copy.size for copy in copies) - self._most_bytes
+        unused_since = self._clock() - IN_USE_S
+        for copy in copies:
+            if excess > 0 and (copy.path.suffix == _PIECE or copy.used_at <= unused_since):
+                copy.path.unlink(missing_ok=True)
+                excess -= copy.size
+
+    def _copies(self) -> Iterator[_Copy]:
+        for path in self._directory().glob("*"):
+            with suppress(FileNotFoundError):
+                status = path.stat()
+                yield _Copy(status.st_mtime, status.st_size, path)
+
+    def _touch(self, path: Path) -> None:
+        now = self._clock()
+        os.utime(path, (now, now))
+
+    def _place(self, name: str, suffix: str = "") -> Path:
+        return self._directory() / f"{_digest(name)}-{suffix or name.rpartition('/')[2]}"
+
+    def _directory(self) -> Path:
+        parent = self._key and os.environ.get(_PARENT)
+        return Path(parent or process_directory(), self._name)
 
 
 @cache
-def _delete_leftovers() -> None:
-    """Delete the directories of processes that were killed. In a container, the next process has the same ID."""
-    for directory in Path(gettempdir()).glob(f"{_PREFIX}*-*"):
-        owner = directory.name.removeprefix(_PREFIX).partition("-")[0]
-        if owner.isdecimal() and (owner == str(os.getpid()) or not _runs(int(owner))):
-            shutil.rmtree(directory, ignore_errors=True)
+def cache_of(url: str) -> FileCache:
+    """Return the cache of a lake, which lasts as long as this process."""
+    return FileCache(url)
 
 
-def _runs(process: int) -> bool:
-    try:
-        os.kill(process, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:  # it is another user's
-        pass
-    return True
+def sharing_environment() -> dict[str, str]:
+    """Return the environment variables with which a child process uses the caches of this one."""
+    return os.environ | {_PARENT: str(process_directory())}
+
+
+def _digest(text: str) -> str:
+    return blake2b(text.encode(), digest_size=16).hexdigest()

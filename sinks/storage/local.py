@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from zlib_ng import zlib_ng
 
 from contracts.errors import StorageUnavailable
-from sinks.storage.protocol import Sink, StoredFile, check_content, checked
+from sinks.storage.protocol import Sink, StoredFile, check_content, checked, last_of_each_directory
 
 if TYPE_CHECKING:
     from io import FileIO
@@ -105,6 +106,10 @@ class LocalStorage:
         path = self._path(name)
         with _faults("read", path, FileNotFoundError):
             return path.read_bytes()
+
+    def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
+        names = last_of_each_directory(filter(pattern.fullmatch, self.list(directory)))
+        return {name: self.read(name) for name in names}
 
     def source(self, file: StoredFile) -> str:
         """See `Storage.source`: the path. A file is read again only if it was modified since: 20 ns an event."""

@@ -102,6 +102,12 @@ class Storage(Protocol):
     def read(self, name: str) -> bytes:
         """Return the content. Raises `FileNotFoundError`."""
 
+    def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
+        """Return by name the content of the last matching file of each directory below this one.
+
+        Raises `FileNotFoundError` if one is deleted meanwhile.
+        """
+
     def source(self, file: StoredFile) -> str:
         """Return the local path of the file, or of a copy.
 
@@ -131,6 +137,11 @@ def checked(name: str) -> str:
     if not all(parts) or any(part.startswith(".") for part in parts):
         raise ValueError(f"{name!r} is no name in a lake")
     return name
+
+
+def last_of_each_directory(names: Iterable[str]) -> list[str]:
+    last = {name.rpartition("/")[0]: name for name in sorted(names)}
+    return [*last.values()]
 
 
 def way_out(name: str) -> str:

@@ -1,6 +1,7 @@
 """Behaviour specific to buckets: repeated requests, unsuitable stores, and the file cache."""
 
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -17,13 +18,14 @@ from obstore.store import MemoryStore
 
 from contracts.errors import SettingsError, StorageUnavailable
 from sinks.committing.lineage import open_lake
-from sinks.storage import StoredFile, bucket, file_cache, open_storage
+from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
 from sinks.storage.file_cache import IN_USE_S, FileCache
 from sinks.views import connect
 from tests.faulty_store import FaultyStore, faulty_store
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import copy_lake, lab_with_small_files
+from tests.threads import race
 
 
 @pytest.fixture
@@ -204,7 +206,6 @@ def test_open_events_are_read_from_a_bucket(bucket_lake: str) -> None:
 def test_the_cache_of_a_killed_process_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a worker that is killed repeatedly would fill the disk."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    file_cache._delete_leftovers.cache_clear()  # noqa: SLF001 - it runs once in a process
     killed = subprocess.Popen([sys.executable, "-c", ""])
     killed.wait()
     names = [f"evidence-cache-{owner}-x" for owner in (killed.pid, os.getpid(), os.getppid())]
@@ -234,3 +235,37 @@ def test_a_large_file_is_read_by_range(store: FaultyStore, bucket_lake: str) -> 
     store.requests.clear()
     assert files.read_range(f"{bucket_lake}/large", len(content) - 3, 2 << 20) == content[-3:]
     assert store.requests == {"GET": 1}
+
+
+def test_threads_of_a_query_read_their_own_ranges_of_one_file(bucket_lake):
+    content = os.urandom(600_000)
+    open_storage(bucket_lake).replace("large", content)
+    file = BucketFiles(bucket_lake).open(f"{bucket_lake}/large")
+
+    def read(thread):
+        for start in range(thread, len(content), 9_001):
+            file.seek(start)
+            os.sched_yield()
+            assert file.read(10_000) == content[start : start + 10_000]
+
+    race(read)
+
+
+def test_a_second_connection_downloads_no_manifest_segment_or_table_file(store, bucket_lake):
+    copy_lake(lab_with_small_files().storage, open_storage(bucket_lake))
+
+    def read(_=None):
+        with closing(connect(bucket_lake, flag_views=False)) as connection:
+            return connection.sql("SELECT unit_id FROM all_events ORDER BY ALL").fetchall()
+
+    first = race(read, threads=3)
+    store.requests.clear()
+    assert first == [read()] * 3
+    assert store.requests["GET"] == len(["lake.json", *open_storage(bucket_lake).list("contracts", "releases")])
+
+
+def test_a_manifest_that_was_restored_under_its_name_is_read_again(bucket_lake):
+    storage = open_storage(bucket_lake)
+    for content in (b"damaged", b"restored"):
+        storage.replace("manifests/p0/1", content)
+        assert storage.read_newest("manifests", re.compile(".*")) == {"manifests/p0/1": content}

@@ -1,6 +1,9 @@
 """The local copies of a bucket's files."""
 
-from sinks.storage.file_cache import FileCache
+import subprocess
+import sys
+
+from sinks.storage.file_cache import UNLISTED_S, FileCache, cache_of, sharing_environment
 from tests.threads import race
 
 
@@ -15,3 +18,37 @@ def test_threads_add_and_read_the_same_files():
                 assert cache.path(name).read_text() == name
 
     race(use)
+
+
+def test_a_child_process_reads_and_fills_the_cache_of_its_parent():
+    cache = cache_of("s3://family/lake")
+    cache.add_piece("parent", "0", b"content")
+    code = """if True:
+        from sinks.storage.file_cache import cache_of
+        cache = cache_of("s3://family/lake")
+        cache.add_piece("child", "0", cache.piece("parent", "0"))
+    """
+    subprocess.run([sys.executable, "-c", code], env=sharing_environment(), check=True)
+    assert cache.piece("child", "0") == b"content"
+
+
+def test_files_that_are_no_longer_listed_are_dropped_with_their_pieces():
+    now = 0.0
+    cache = FileCache(clock=lambda: now)
+    for name in ("listed", "forgotten"):
+        cache.add_piece(name, "0", b"x")
+        with cache.adding(name) as file:
+            file.write(b"x")
+    now = UNLISTED_S
+    cache.add_piece("uncommitted", "0", b"x")
+
+    cache.retain(["listed"])
+    assert all([cache.path("listed"), cache.piece("listed", "0"), cache.piece("uncommitted", "0")])
+    assert not any([cache.path("forgotten"), cache.piece("forgotten", "0")])
+
+
+def test_a_scan_that_is_larger_than_the_cache_does_not_fill_the_disk():
+    cache = FileCache(most_bytes=100)
+    for block in range(50):
+        cache.add_piece("large", str(block), bytes(10))
+    assert sum(cache.piece("large", str(block)) is not None for block in range(50)) == 10

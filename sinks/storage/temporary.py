@@ -1,0 +1,68 @@
+"""The temporary directory of this process. If the process is killed, the next one deletes it."""
+
+import atexit
+import os
+import shutil
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import gettempdir, mkdtemp
+from typing import Final
+
+from contracts.errors import StorageUnavailable
+
+_PREFIX: Final = "evidence-cache-"
+"""Begins the name of a directory; the ID of its process follows."""
+
+_lock = threading.Lock()
+_directories: dict[tuple[int, str], Path] = {}  # by process ID and TMPDIR
+
+
+def process_directory() -> Path:
+    """Return a private directory that is deleted at the exit. Raises StorageUnavailable."""
+    with _lock, temporary_faults():
+        owner = os.getpid(), gettempdir()
+        if owner not in _directories or not _directories[owner].is_dir():  # some systems clean TMPDIR
+            _delete_leftovers()
+            _directories[owner] = Path(mkdtemp(prefix=f"{_PREFIX}{os.getpid()}-"))
+        return _directories[owner]
+
+
+@contextmanager
+def temporary_faults() -> Iterator[None]:
+    """Turn errors of writing temporary files into StorageUnavailable."""
+    try:
+        yield
+    except OSError as error:
+        raise no_temporary_space(error.strerror or str(error)) from error
+
+
+def no_temporary_space(cause: str) -> StorageUnavailable:
+    place = os.environ.get("TMPDIR") or "the temporary directory"
+    return StorageUnavailable(f"cannot write to {place}: {cause}; free space there, or name a larger disk in TMPDIR")
+
+
+@atexit.register
+def _delete_own() -> None:
+    for (process, _), directory in [*_directories.items()]:
+        if process == os.getpid():
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def _delete_leftovers() -> None:
+    """Delete the directories of processes that were killed. In a container, the next process has the same ID."""
+    for directory in Path(gettempdir()).glob(f"{_PREFIX}*-*"):
+        owner = directory.name.removeprefix(_PREFIX).partition("-")[0]
+        if owner.isdecimal() and (owner == str(os.getpid()) or not _runs(int(owner))):
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def _runs(process: int) -> bool:
+    try:
+        os.kill(process, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:  # it is another user's
+        pass
+    return True
