@@ -24,6 +24,7 @@ from contracts.errors import (
     RegistryUnavailable,
     SettingsError,
     StorageUnavailable,
+    lack_of_space,
 )
 from contracts.text import safe
 
@@ -109,6 +110,10 @@ def errors() -> Iterator[None]:
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more at exit
         sys.exit(Exit.FINE)  # the reader has seen enough, as in `evidence query … | head`
+    except Exception as error:
+        if full := lack_of_space(error):
+            _fail(full, Exit.UNREACHABLE)
+        raise
 
 
 @contextmanager

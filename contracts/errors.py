@@ -65,6 +65,13 @@ class StorageUnavailable(EvidenceError):
     """The storage cannot be read or written."""
 
 
+class TemporaryFilesFailed(StorageUnavailable):
+    """The temporary directory cannot be written."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(f"cannot write temporary files: {why}; free space for them, or name a larger disk in TMPDIR")
+
+
 class RegistryUnavailable(EvidenceError):
     """The schema registry cannot be reached, or refuses this user."""
 
@@ -97,3 +104,11 @@ class OffsetsLost(KafkaError):
 
 class TopicsUnfit(KafkaError):
     """Topics are missing, have unequal partition counts, were recreated, or have a batch that cannot be unpacked."""
+
+
+def lack_of_space(error: BaseException) -> TemporaryFilesFailed | None:
+    """Return the error to report if a library says that a disk is full. The lake reports its own disk."""
+    signs = ("No space left on device", "Disk quota exceeded", "max_temp_directory_size", "No usable temporary")
+    if any(sign in str(error) for sign in signs):
+        return TemporaryFilesFailed("No space left on device")
+    return None

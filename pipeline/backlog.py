@@ -5,7 +5,7 @@ to the end of their new partitions. A partition that closed windows before readi
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from contracts.records import TopicOffsets
 from sinks.committing.lineage import newest_manifests
@@ -19,15 +19,14 @@ class Backlog:
 
     storage: Storage
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
-    _manifests: list[Manifest] = field(default_factory=list)
     _ends: Mapping[str, TopicOffsets] | None = None  # of the topics, once they have all copies
 
     def refresh(self) -> None:
         """Check whether all workers have copied their part. Blocks, and raises the errors of the lake and of Kafka."""
         if self._ends is not None:
             return
-        self._manifests = newest_manifests(self.storage, self._manifests)
-        topics = [topic for manifest in self._manifests for topic in manifest.topics.values()]
+        manifests = newest_manifests(self.storage)
+        topics = [topic for manifest in manifests for topic in manifest.topics.values()]
         # A checkpoint is committed only after the brokers have its copies.
         if all(topic.next_offset >= topic.backlog_end for topic in topics):
             self._ends = self.topic_offsets()

@@ -234,7 +234,8 @@ class OwnedPartitions:
     async def refresh_tombstones(self) -> None:
         """Read the IDs that were forgotten since the last call."""
         if self._tombstones is None:
-            self._tombstones = await asyncio.to_thread(Tombstones, self.storage, self.lake_id)
+            tombstones = await asyncio.to_thread(Tombstones, self.storage, self.lake_id)
+            self._tombstones = self._tombstones or tombstones  # partitions may hold that of a faster call
         else:
             await asyncio.to_thread(self._tombstones.refresh)
 

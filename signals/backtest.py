@@ -24,10 +24,11 @@ from signals.statistics.windows import STEP, Floats, Observations, together
 from signals.store import SignalStore
 from sinks.committing.lineage import read_lake
 from sinks.formats.arrays import Integers
+from sinks.query.failures import explained
 from sinks.query.snapshot import take_snapshot
 from sinks.query.sql_text import literal
 from sinks.storage import open_storage
-from sinks.views import connect, explained
+from sinks.views import connect
 
 Json = dict[str, Any]
 

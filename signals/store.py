@@ -67,7 +67,7 @@ class SignalStore:
     def all(self, flag_key: str | None = None) -> list[Signal]:
         """Return the signals of a flag, or of all flags, as they are now, oldest first. Raises DamagedFile."""
         self._read(self._list(flag_key))
-        signals = [signal for signal in self._known() if flag_key in {None, signal.flag_key}]
+        signals = [signal for signal in self.known() if flag_key in {None, signal.flag_key}]
         return sorted(signals, key=lambda signal: (signal.time, signal.id))
 
     def reviews(self, flag_key: str | None = None) -> dict[str, Review]:
@@ -90,7 +90,7 @@ class SignalStore:
 
     def newest(self, flag_key: str, rule: str) -> dict[Scope, Signal]:
         """Return the open signal of each scope of a rule, or else the last one that ended; `all` reads them before."""
-        found = [signal for signal in self._known() if (signal.flag_key, signal.rule) == (flag_key, rule)]
+        found = [signal for signal in self.known() if (signal.flag_key, signal.rule) == (flag_key, rule)]
         found.sort(key=lambda signal: (signal.ended is None, signal.ended or signal.time))
         return {signal.scope: signal for signal in found}
 
@@ -98,7 +98,7 @@ class SignalStore:
         """Raise a signal, durably; return whether this call did. One whose harm has a signal is not raised again."""
         while True:
             name = self._next_name(signal.scope)  # first, so that a thread that is faster from here on takes this name
-            if self._covers(signal):
+            if self.covers(signal):
                 return False
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
@@ -107,7 +107,7 @@ class SignalStore:
 
     def end(self, signal: Signal) -> bool:
         """Record that a signal has ended, durably; return whether this call did, and the lake has the signal."""
-        if all(known.id != signal.id for known in self._known()):
+        if not self.has(signal):
             return False
         name = self._name(signal) + _ENDED
         if signal.kind == "severe_issue" and name not in self._files:
@@ -124,7 +124,7 @@ class SignalStore:
         names = self._storage.list(_DIRECTORY)
         self._read(names)
         sent = {name.removesuffix(_SENT) for name in names if name.endswith(_SENT)}
-        waiting = [signal for name, signal in [*self._files.items()] if name not in sent]
+        waiting = [signal for name, signal in self._files.copy().items() if name not in sent]
         return sorted(waiting, key=lambda signal: (signal.time, signal.id, signal.ended or 0))
 
     def mark_sent(self, signal: Signal) -> None:
@@ -162,8 +162,8 @@ class SignalStore:
         is_reported_again = signal.ended is not None and signal.ended - QUIET - MINUTE > acknowledgement.time
         return None if is_reported_again else acknowledgement
 
-    def _known(self) -> Iterator[Signal]:
-        """Yield each signal in its last state."""
+    def known(self) -> Iterator[Signal]:
+        """Yield each signal that was read or written, in its last state."""
         files = dict(self._files)  # another thread may add to them
         for name, signal in files.items():
             if not name.endswith(_ENDED) and name + _ENDED not in files:
@@ -172,17 +172,21 @@ class SignalStore:
             elif name.endswith(_ENDED):
                 yield signal
 
-    def _covers(self, signal: Signal) -> bool:
+    def has(self, signal: Signal) -> bool:
+        """Return whether a signal with this ID is known."""
+        return any(known.id == signal.id for known in self.known())
+
+    def covers(self, signal: Signal) -> bool:
         """Return whether the harm of a signal belongs to one that is known."""
         return any(
             known.time - QUIET <= signal.time
             and (known.ended is None or signal.time <= max(known.ended - QUIET, known.time))
-            for known in self._known()
+            for known in self.known()
             if known.scope == signal.scope
         )
 
     def _name(self, signal: Signal) -> str:
-        return next(name for name, known in [*self._files.items()] if known.id == signal.id).removesuffix(_ENDED)
+        return next(name for name, known in self._files.copy().items() if known.id == signal.id).removesuffix(_ENDED)
 
     def _next_name(self, scope: Scope) -> str:
         digest = hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]

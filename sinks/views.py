@@ -7,9 +7,6 @@ again on a new connection, as `reading` does.
 # ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quoted` or `literal` escaped
 
 import glob
-import os
-import re
-import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -17,33 +14,31 @@ from functools import partial
 from pathlib import Path
 from string import Template
 from typing import Final, TypeVar
-from uuid import uuid4
 
 import duckdb
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from contracts.changes import epochs, undecided
 from contracts.dead_letters import REASONS
-from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable
+from contracts.errors import FilesReplaced
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import DIMENSIONS, Metric
 from contracts.times import to_datetime
-from sinks.committing.commit import MARKER
 from sinks.committing.lineage import read_lake
 from sinks.formats import version_1
 from sinks.formats.tables import TABLES, day_of
 from sinks.population.view import create_comparison_views
+from sinks.query.failures import explained
 from sinks.query.flag_views import flag_views
 from sinks.query.metrics import names_alone
 from sinks.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
 from sinks.query.segment_rows import SegmentRows
-from sinks.query.session import configure
+from sinks.query.session import open_database
 from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.query.templates import render
 from sinks.query.view_tables import contract_tables, manifest_tables, range_table
-from sinks.storage import WAY_OUT, Storage, is_bucket, location_of, open_storage
+from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.warehouse.views import add_tables
 
 TRIES: Final = 6
@@ -51,11 +46,6 @@ TRIES: Final = 6
 
 PAUSE_S: Final = 0.5
 """Between two tries; files of a day are replaced within a second."""
-
-_LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+|segments/\w+)/[\w.-]+\.(parquet|arrow)")
-
-_RAISED: Final = re.compile(r"^(?:\w+\.)*(\w+): (.*)$", re.MULTILINE)
-"""The line of a traceback with the class of an exception, and its message."""
 
 _T = TypeVar("_T")
 
@@ -183,25 +173,6 @@ def again(read: Callable[[], _T]) -> _T:
     return read()
 
 
-def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
-    """Return the error as one line: `FilesReplaced`, `DamagedFile`, or DuckDB's own message."""
-    place, text = location_of(lake), " ".join(str(error).replace("^", "").split())
-    if "Traceback (most recent call last)" in text and (raised := _RAISED.findall(str(error))):  # reading for DuckDB
-        kind, text = raised[-1]
-        for own in (StorageUnavailable, DamagedFile, FilesReplaced):
-            if kind == own.__name__:
-                return own(text)
-    if ("No such file" in text or "No files found" in text) and (name := _LAKE_FILE.search(text)):
-        return missing_error(open_storage(place), [name[0]])
-    if "No such file" in text or MARKER in text:
-        return FilesReplaced(f"{text}; table files were merged while the query ran, run it again")
-    if isinstance(error, duckdb.InvalidInputException) and f"{place}/" in text:
-        return DamagedFile(f"{text.partition(' LINE 1:')[0]}; {WAY_OUT}")
-    if "TProtocolException" in text:  # DuckDB does not say in which file
-        return DamagedFile(f"{_damaged(place) or 'a table file'} is damaged; {WAY_OUT}")
-    return EvidenceError(text)
-
-
 def _connect_to(
     place: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
 ) -> duckdb.DuckDBPyConnection:
@@ -215,9 +186,7 @@ def _connect_to(
 
 
 def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
-    scratch = Path(tempfile.gettempdir()) / f"evidence-duckdb-{os.getpid()}-{uuid4().hex[:8]}"  # one per database
-    connection = duckdb.connect(config={"temp_directory": str(scratch), "autoinstall_known_extensions": False})
-    configure(connection)
+    connection = open_database()
     connection.execute("SET parquet_metadata_cache = true")  # table files never change
     if is_bucket(place):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
@@ -390,13 +359,3 @@ def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Seq
         [list(versions)],
     )
     return dict(used.fetchall())
-
-
-def _damaged(place: str) -> Path | None:
-    """Return the first damaged file of a local lake."""
-    for file in sorted(Path(place).rglob("*.parquet")):
-        try:
-            pq.read_metadata(file)
-        except (OSError, pa.ArrowInvalid):
-            return file
-    return None

@@ -23,7 +23,7 @@ from contracts.durations import HOUR
 from pipeline.clock import Clock
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.settings import Settings
-from pipeline.signaller import Signaller
+from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.hourly import SegmentEvaluator
 from signals.evaluation.windows import Evaluator
 from signals.rules.segment_harm import SegmentHarm
@@ -71,7 +71,9 @@ class _Workers:
     def replace(self) -> None:
         """Start the worker that judges."""
         storage, clock = self._lake.storage, self._clock
-        self._reporter = Signaller(Settings(bootstrap_servers="127.0.0.1:1"), storage, clock)  # sends nothing
+        self._reporter = SignalPublisher(
+            Settings(bootstrap_servers="127.0.0.1:1"), SignalStore(storage), clock
+        )  # sends nothing
         self._reporter.use(self._book)
         store = SignalStore(storage)
         self._segments = SegmentEvaluator(storage, store, units=self._units)

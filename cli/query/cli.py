@@ -17,8 +17,9 @@ from contracts.flags import load_contract
 from contracts.text import safe
 from contracts.times import format_time
 from pipeline.settings import Settings, load
+from sinks.query.failures import explained
 from sinks.query.read_only import check_read_only, lock
-from sinks.views import PAUSE_S, TRIES, connect, explained
+from sinks.views import PAUSE_S, TRIES, connect
 from sinks.warehouse.views import problems
 
 

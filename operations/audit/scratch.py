@@ -11,9 +11,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from sinks.formats import version_1
+from sinks.query.session import limit_memory
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.storage.temporary import process_directory
 
-_MEMORY_LIMIT: Final = "1GB"  # of DuckDB, which sorts and joins larger tables on disk
+_MEGABYTES: Final = 1_000  # of DuckDB, which sorts and joins larger tables on disk
 _ROWS_AT_ONCE: Final = 2_048
 
 
@@ -21,12 +23,13 @@ class Scratch:
     """Tables in a temporary directory: first all rows are added, then they are queried. Close it to delete them."""
 
     def __init__(self, schemas: Mapping[str, pa.Schema], parent: Path | None = None) -> None:
-        """Create an empty table for each schema, in a new directory in `parent` (default: the system's)."""
-        self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent)
+        """Create an empty table for each schema, in a new directory in `parent` (default: that of the process)."""
+        self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent or process_directory())
         self._directory = Path(self._temporary.name)
         self._files = 0
         self._queries: dict[str, str] = {}
-        self._database = duckdb.connect(config={"memory_limit": _MEMORY_LIMIT, "temp_directory": self._temporary.name})
+        self._database = duckdb.connect(config={"temp_directory": self._temporary.name})
+        limit_memory(self._database, _MEGABYTES)
         self._writers = {table: self._writer(table, schema) for table, schema in schemas.items()}
 
     def close(self) -> None:

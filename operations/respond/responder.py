@@ -19,10 +19,10 @@ from contracts.flags import ContractBook
 from operations.respond.journal import Journal
 from operations.respond.notifications import Notification, Notifier
 from operations.respond.rollback import FlagService, FlagServiceUnavailable, Rollback, RollbackRefused
-from operations.respond.topics import RecentExposures, Tail, read_signals
+from operations.respond.topics import RecentExposures, read_signals
 from pipeline.decode.decoder import Decoder
 from pipeline.flags_in_use import known_flags
-from pipeline.read.topic_reader import TopicReader
+from pipeline.read.topic_reader import Tail, TopicReader
 from pipeline.settings import Settings
 from signals.signal import Signal
 from sinks.storage import open_storage

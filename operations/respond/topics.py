@@ -8,12 +8,11 @@ from typing import Final
 import pyarrow as pa
 from pydantic import ValidationError
 
-from contracts.errors import TopicsUnfit
 from contracts.records import Record
 from contracts.times import record_time
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import names_in
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.read.topic_reader import Tail, TopicReader
 from signals.signal import Signal
 
 log = logging.getLogger(__name__)
@@ -22,37 +21,10 @@ _LOOK_BACK: Final = 2_000  # records per partition, to learn how frequent exposu
 _KEPT: Final = 20  # times per variation
 
 
-class Tail:
-    """Reads what was added to a topic since the last call."""
-
-    def __init__(self, reader: TopicReader, topic: str, look_back: int) -> None:
-        self._reader = reader
-        self._topic = topic
-        self._look_back = look_back
-        self._next: dict[int, int] = {}
-
-    def read(self) -> Iterator[Sequence[Record]]:
-        """Yield the new records. After an error, the next call yields them again."""
-        spans = self._reader.spans(self._topic)
-        if not spans:
-            raise TopicsUnfit(f"there is no topic {self._topic}; run: evidence topics create")
-
-        unread = {}
-        for partition, (first, end) in spans.items():
-            start = self._next.get(partition, end - self._look_back)
-            if not first <= start <= end:  # expired, or the topic was recreated
-                start = first
-            unread[self._topic, partition] = OffsetSpan(start, end)
-
-        for _, _, records in self._reader.read(unread):
-            yield records
-        self._next = {partition: span.end for partition, span in spans.items()}
-
-
 def read_signals(tail: Tail) -> list[Signal]:
     """Return the new signals and ends of signals."""
     signals = []
-    for records in tail.read():
+    for _, records in tail.read():
         for record in records:
             try:
                 signals.append(Signal.model_validate_json(record.value or b"", extra="ignore"))
@@ -73,7 +45,7 @@ class RecentExposures:
 
     def update(self, now: int) -> None:
         """Read to the end of the topic. A new record counts as of now, whatever its producer's clock says."""
-        for records in self._tail.read():
+        for _, records in self._tail.read():
             for flag, variation, time in self._decode(records, now):
                 self._times[flag, variation].append(now if self._is_following else min(time, now))
         for times in self._times.values():

@@ -11,7 +11,7 @@ from aiokafka.errors import KafkaError as ClientError
 from aiokafka.errors import OffsetOutOfRangeError
 from aiokafka.structs import TopicPartition
 
-from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost
+from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost, TopicsUnfit
 from contracts.records import Record
 from pipeline.read.connection import connection, tls_failure
 from pipeline.read.fetch import Fetch, fetch_whole_batches
@@ -122,6 +122,33 @@ class KafkaReader:
                     raise KafkaUnavailable(f"no more records of {silent} within {_TIMEOUT_S:.0f} s; check the brokers")
         finally:
             await consumer.stop()
+
+
+class Tail:
+    """Reads what was added to a topic since the last call."""
+
+    def __init__(self, reader: TopicReader, topic: str, look_back: int) -> None:
+        self._reader = reader
+        self._topic = topic
+        self._look_back = look_back
+        self._next: dict[int, int] = {}
+
+    def read(self) -> Iterator[tuple[int, Sequence[Record]]]:
+        """Yield the new records with their partition. After an error, the next call yields them again."""
+        spans = self._reader.spans(self._topic)
+        if not spans:
+            raise TopicsUnfit(f"there is no topic {self._topic}; run: evidence topics create")
+
+        unread = {}
+        for partition, (first, end) in spans.items():
+            start = self._next.get(partition, end - self._look_back)
+            if not first <= start <= end:  # expired, or the topic was recreated
+                start = first
+            unread[self._topic, partition] = OffsetSpan(start, end)
+
+        for _, partition, records in self._reader.read(unread):
+            yield partition, records
+        self._next = {partition: span.end for partition, span in spans.items()}
 
 
 def _explain(error: ClientError) -> KafkaError:

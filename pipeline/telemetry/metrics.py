@@ -3,6 +3,7 @@
 Counters change with each fetch, dead letter or checkpoint, never with each event. Gauges are read at each scrape.
 """
 
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, Literal, NamedTuple, cast, get_args
 
@@ -149,6 +150,7 @@ class Metrics(Collector):
         self._named_fields = set[tuple[str, str, str]]()
         self._signals: dict[tuple[str, ...], tuple[int, int]] = {}
         """When the last signal with these labels was raised, and when one ended, in µs."""
+        self._signals_lock = threading.Lock()  # for writers, which replace the dictionary that a scrape may be reading
         self._registry = CollectorRegistry()
         self._counters = {
             name: Counter(name, metric.help, metric.labels, registry=self._registry)
@@ -191,10 +193,11 @@ class Metrics(Collector):
         Only the latest times are kept. So alerts can take the greatest of all workers, dead ones included.
         """
         labels = signal.flag_key, signal.rule, signal.variation or "", signal.segment or "", signal.severity
-        raised, ended = self._signals.get(labels, (0, 0))
-        # An event that came late may raise a signal whose time is before the end of the last one.
-        since = signal.time if signal.ended is not None else max(signal.time, ended + _MICRO)
-        self._signals[labels] = max(raised, since), max(ended, signal.ended or 0)
+        with self._signals_lock:
+            raised, ended = self._signals.get(labels, (0, 0))
+            # An event that came late may raise a signal whose time is before the end of the last one.
+            since = signal.time if signal.ended is not None else max(signal.time, ended + _MICRO)
+            self._signals = self._signals | {labels: (max(raised, since), max(ended, signal.ended or 0))}
 
     def use(self, contracts: ContractBook) -> None:
         """Use the flags and variations of the flag files in force as labels."""

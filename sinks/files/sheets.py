@@ -7,13 +7,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from itertools import islice
-from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 import duckdb
 import pyarrow as pa
 
-from contracts.errors import UnreadableTable
+from contracts.errors import UnreadableTable, lack_of_space
 from contracts.limits import MESSAGE_LENGTH, TABLE_COLUMNS
 from contracts.text import safe, shortened
 from sinks.files.cells import CURRENCY, NUMBER, Meaning, as_value, trimmed, values_and_words, without_currency
@@ -21,7 +20,7 @@ from sinks.files.delimited import BadRow, Csv, Reject, fold, refuse
 from sinks.files.json_rows import flatten, is_json, read_objects
 from sinks.files.listing import DataFile
 from sinks.files.text import cite, read_lines
-from sinks.query.session import configure
+from sinks.query.session import open_database
 from sinks.query.sql_text import literal, quoted
 from sinks.storage import parallel
 
@@ -144,11 +143,8 @@ class Sheet:
 @contextmanager
 def scratch_database() -> Iterator[duckdb.DuckDBPyConnection]:
     """Open a database for sheets, which spills to a temporary folder."""
-    with TemporaryDirectory(prefix="evidence-") as spill, _explained("the data"):
-        config = {"autoinstall_known_extensions": False, "temp_directory": spill}
-        with closing(duckdb.connect(config=config)) as connection:
-            configure(connection)
-            yield connection
+    with _explained("the data"), closing(open_database()) as connection:
+        yield connection
 
 
 @contextmanager
@@ -323,6 +319,8 @@ def _explained(file: str) -> Iterator[None]:
     try:
         yield
     except (duckdb.Error, OSError) as error:
+        if full := lack_of_space(error):
+            raise full from None
         lines = str(error).partition("\nLINE ")[0].strip().splitlines()
         cause = lines[0]
         if cause.startswith("Traceback"):  # raised by a bucket

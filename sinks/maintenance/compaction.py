@@ -15,12 +15,10 @@ with other tools, do so yourself.
 """
 
 import glob
-import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate
-from tempfile import gettempdir
 from typing import Final
 
 import pyarrow as pa
@@ -35,6 +33,7 @@ from sinks.formats.tables import ORDERS, TABLES, day_of, edits_of, replacement_n
 from sinks.maintenance.rewriting import NewFiles, Rewriter
 from sinks.query.sql_text import literal, parquet_rows, quoted, selected
 from sinks.storage import WAY_OUT, Storage, parallel
+from sinks.storage.temporary import process_directory
 
 TARGET: Final = 64 << 20
 """Bytes of a merged file, about three million facts. Files of half that size and more are left alone."""
@@ -194,7 +193,7 @@ def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Itera
     schema = TABLES[table]
     config: dict[str, str | int | bool] = {"threads": _THREADS, "memory_limit": memory_limit}
     config |= {"autoinstall_known_extensions": False, "preserve_insertion_order": False}
-    config["temp_directory"] = f"{gettempdir()}/evidence-duckdb-{os.getpid()}"  # DuckDB creates it if it needs it
+    config["temp_directory"] = str(process_directory() / "compaction")  # DuckDB creates it if it needs it
     with duckdb.connect(config=config) as connection:
         connection.execute("SET TimeZone = 'UTC'")
         columns = selected(schema, version_1.MISSING.get(table, {}))

@@ -3,6 +3,7 @@
 It holds hashes, salted with the lake's ID, and no IDs. Each file in `forgotten/` is a part of the list.
 """
 
+import threading
 from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Final, NamedTuple
@@ -44,6 +45,7 @@ class Tombstones:
         self._salt = lake_id.encode()
         self._cutoffs: dict[str, Cutoff] = {}
         self._files: set[str] = set()
+        self._merging = threading.Lock()
         self.refresh()
 
     def cutoff(self, identifier: str) -> Cutoff:
@@ -72,9 +74,10 @@ class Tombstones:
         self._files = {name}
 
     def _merge(self, cutoffs: Mapping[str, Cutoff]) -> None:
-        for digest, cutoff in cutoffs.items():
-            self._cutoffs[digest] = cutoff.extended(self._cutoffs.get(digest, NOT_FORGOTTEN))
-            self.latest = self.latest.extended(cutoff)
+        with self._merging:
+            for digest, cutoff in cutoffs.items():
+                self._cutoffs[digest] = cutoff.extended(self._cutoffs.get(digest, NOT_FORGOTTEN))
+                self.latest = self.latest.extended(cutoff)
 
     def _digest(self, identifier: str) -> str:
         return blake2b(self._salt + identifier.encode(errors="replace"), digest_size=16).hexdigest()

@@ -3,8 +3,13 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
+from uuid import uuid4
 
 import duckdb
+
+from sinks.storage.temporary import process_directory
+
+_THREAD_MEGABYTES: Final = 200
 
 _KEYLESS: Final = """
     SELECT 1 FROM events WHERE checksum IS NULL
@@ -12,6 +17,21 @@ _KEYLESS: Final = """
     UNION ALL SELECT 1 FROM source.segments WHERE checksum IS NULL
     LIMIT 1
 """
+
+
+def open_database() -> duckdb.DuckDBPyConnection:
+    """Return an empty database in memory, which spills to the temporary directory of this process."""
+    spill = process_directory() / f"duckdb-{uuid4().hex}"
+    connection = duckdb.connect(config={"temp_directory": str(spill), "autoinstall_known_extensions": False})
+    configure(connection)
+    return connection
+
+
+def limit_memory(connection: duckdb.DuckDBPyConnection, megabytes: int) -> None:
+    """Spill to disk beyond a limit, and use no more threads than fit into it: their own buffers cannot spill."""
+    [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
+    fitting = max(megabytes // _THREAD_MEGABYTES, 1)
+    connection.execute(f"SET memory_limit = '{megabytes}MB'; SET threads = {min(threads, fitting)}")
 
 
 def configure(connection: duckdb.DuckDBPyConnection) -> None:
@@ -23,8 +43,8 @@ def configure(connection: duckdb.DuckDBPyConnection) -> None:
 
 def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
     """Prepare a connection for our own queries of all units, whose joins have their smaller side on the right."""
+    limit_memory(connection, 900)
     connection.execute("""
-        SET memory_limit = '900MB';  -- beyond it, DuckDB spills to disk
         SET allocator_background_threads = true;  -- they return what a query has freed, so that Python can use it
         SET streaming_buffer_size = '20MB';  -- so that it keeps working while Python takes the rows
         SET preserve_insertion_order = false;

@@ -43,7 +43,7 @@ class FileCache:
     """Files by name: whole ones, which readers open by their path, and small pieces, which they get as bytes."""
 
     def __init__(self, key: str = "", most_bytes: int = MOST_BYTES, clock: Callable[[], float] = time.time) -> None:
-        """Caches with the same `key` have the same files. Without one, the files are deleted with this object."""
+        """Share the files of all caches with this `key`. Without one, the files are deleted with this object."""
         self._key = key
         self._name = _digest(key) if key else uuid4().hex
         self._most_bytes = most_bytes
@@ -84,6 +84,11 @@ class FileCache:
         """Delete the whole files that are here."""
         for name in names:
             self._place(name).unlink(missing_ok=True)
+
+    def forget_pieces(self) -> None:
+        """Delete all pieces. Unlike whole files, they were not checked against a checksum."""
+        for path in self._directory().glob(f"*{_PIECE}"):
+            path.unlink(missing_ok=True)
 
     def retain(self, names: Iterable[str]) -> None:
         """Delete all other files and their pieces, unless they were just used."""

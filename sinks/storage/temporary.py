@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import gettempdir, mkdtemp
 from typing import Final
 
-from contracts.errors import StorageUnavailable
+from contracts.errors import TemporaryFilesFailed
 
 _PREFIX: Final = "evidence-cache-"
 """Begins the name of a directory; the ID of its process follows."""
@@ -35,12 +35,7 @@ def temporary_faults() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise no_temporary_space(error.strerror or str(error)) from error
-
-
-def no_temporary_space(cause: str) -> StorageUnavailable:
-    place = os.environ.get("TMPDIR") or "the temporary directory"
-    return StorageUnavailable(f"cannot write to {place}: {cause}; free space there, or name a larger disk in TMPDIR")
+        raise TemporaryFilesFailed(error.strerror or str(error)) from error
 
 
 @atexit.register

@@ -130,6 +130,7 @@ class WatchedStorage:
         self._storage = storage
         self._points = points
         self.listing_s = storage.listing_s
+        self.read_newest = storage.read_newest
 
     def create_once(self, name: str, data: bytes) -> bool:
         with self._points.call("create_once"):

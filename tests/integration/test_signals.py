@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contracts.flags import ContractBook
 from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
-from pipeline.signaller import Signaller
+from pipeline.signal_publisher import SignalPublisher
 from signals.store import SignalStore
 from sinks.storage import open_storage
 from tests.integration.deployment import Deployment, exposure, guardrail
@@ -34,18 +34,18 @@ def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy
     deployment = deploy(embedded, flag=FLAG + RULES)
     book = ContractBook([contract(FLAG + RULES)])
     storage = MemoryStorage()
-    signaller = Signaller(deployment.settings, storage, Clock())
-    signaller.use(book)
+    publisher = SignalPublisher(deployment.settings, SignalStore(storage), Clock())
+    publisher.use(book)
     report = arrived(0, guardrail("a", 12.1).value)
     events = Decoder(book, 2**20, 10**15).decode("guardrail", "guardrails", [report], Clock().now()).events
 
-    assert signaller.notice(events, 3)
-    asyncio.run(signaller.finish(judges=False))
+    assert publisher.notice(events, 3)
+    asyncio.run(publisher.finish())
     [signal] = deployment.signals()
     assert (signal.rule, signal.evidence.offsets[0].partition) == ("toxic", 3)
 
-    signaller.report([events], 3)
-    asyncio.run(signaller.finish(judges=False))
+    publisher.report([events], 3)
+    asyncio.run(publisher.finish())
     assert deployment.signals() == SignalStore(storage).all() == [signal]
 
 
@@ -57,10 +57,10 @@ def test_a_signal_whose_writer_died_is_published_by_another(embedded: str, deplo
     signal = SIGNAL.model_copy(update={"rule": "toxic", "kind": "severe_issue", "variation": "control", "time": now})
     SignalStore(storage).add(signal)
     alerts: list[object] = []
-    signaller = Signaller(deployment.settings, storage, Clock(), alerts.append)
-    signaller.use(ContractBook([contract(FLAG + RULES)]))
+    publisher = SignalPublisher(deployment.settings, SignalStore(storage), Clock(), alerts.append)
+    publisher.use(ContractBook([contract(FLAG + RULES)]))
     for expected in ([], [signal], [signal]):
-        asyncio.run(signaller.finish(judges=True))
+        asyncio.run(publisher.finish())
         assert deployment.signals() == expected
         assert alerts.pop() == signal
     assert SignalStore(storage).unsent() == []

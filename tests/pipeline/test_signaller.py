@@ -8,10 +8,12 @@ import pytest
 from contracts.errors import DamagedFile
 from contracts.flags import ContractBook, load_contract
 from pipeline.settings import Settings
+from pipeline.signal_publisher import SignalPublisher
 from pipeline.signaller import Signaller
 from signals.rule_progress import read_progress
 from signals.rules.segment_harm import SegmentHarm
 from signals.statistics.windows import together
+from signals.store import SignalStore
 from tests.signals.lakes import PARTITIONS, Lake
 from tests.signals.test_episodes import FALLBACKS, during
 from tests.signals.traffic import MINUTE, START, contract_with, traffic
@@ -28,8 +30,9 @@ class Worker:
         self.lake = Lake(traffic(minutes=30, fallbacks=during((20, 30))), flag_key=FLAG)
         self.published = []
         monkeypatch.setattr("pipeline.signaller.topic_offsets", lambda _: self.lake.topics(self.time))
-        monkeypatch.setattr("pipeline.signaller.deliver", self._deliver)
-        self.signaller = Signaller(Settings(), self.lake.storage, self)
+        monkeypatch.setattr("pipeline.signal_publisher.deliver", self._deliver)
+        self.publisher = SignalPublisher(Settings(), SignalStore(self.lake.storage), self)
+        self.signaller = Signaller(Settings(), self.lake.storage, self, self.publisher)
         self.signaller.use(ContractBook([CONTRACT, IDLE]))
 
     def now(self) -> int:
@@ -46,6 +49,7 @@ class Worker:
         async with asyncio.timeout(60):
             while not is_done():
                 self.signaller.start_due(judges=True)
+                self.publisher.start_due()
                 await asyncio.sleep(0.01)
 
     def _deliver(self, _settings, records, _timeout):

@@ -20,7 +20,7 @@ from contracts.errors import SettingsError, StorageUnavailable
 from sinks.committing.lineage import open_lake
 from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
-from sinks.storage.file_cache import IN_USE_S, FileCache
+from sinks.storage.file_cache import IN_USE_S, FileCache, cache_of
 from sinks.views import connect
 from tests.faulty_store import FaultyStore, faulty_store
 from tests.pipeline.lab import Lab, exposure
@@ -61,7 +61,11 @@ def test_a_segment_that_this_process_wrote_is_not_fetched(store: FaultyStore, bu
     store.requests.clear()
     for reader in (storage, other, other):
         assert pq.ParquetFile(reader.source(file)).metadata.num_rows == 1
-    assert store.requests == {"GET": 1}, "by the other one, once"
+    assert not store.requests
+
+    cache_of(bucket_lake).forget(file.name)
+    assert other.source(file) == storage.source(file)
+    assert store.requests == {"GET": 1}
 
 
 def test_a_store_that_ignores_conditions_is_refused_when_a_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:

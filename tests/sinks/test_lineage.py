@@ -7,7 +7,7 @@ import pytest
 
 from contracts.errors import DamagedFile, Fenced, LakeError
 from sinks.committing.lineage import LAKE_FILE, Lineage, lineages, newest_manifests, open_lake, read_lake
-from sinks.storage import LocalStorage, Storage
+from sinks.storage import LocalStorage, Storage, open_storage
 from tests.memory_storage import MemoryStorage
 from tests.sinks.rows import manifest
 
@@ -122,15 +122,15 @@ def test_only_partitions_with_a_manifest_have_a_lineage(storage: Storage) -> Non
     assert [lineage.partition for lineage in lineages(storage)] == [2, 11]
 
 
-def test_only_manifests_that_have_changed_are_read_again() -> None:
-    read: list[str] = []
-    storage = MemoryStorage(lambda operation, name: read.append(name) if operation == "read" else None)
+def test_only_manifests_that_have_changed_are_read_again(bucket_lake: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    storage = open_storage(bucket_lake)
     for partition in (2, 11):
         Lineage(storage, partition).commit(manifest(partition=partition))
     known = newest_manifests(storage)
-    read.clear()
     Lineage(storage, 11).commit(manifest(known[1].seq + 1, partition=11))
-    assert [(each.partition, each.seq - known[0].seq) for each in newest_manifests(storage, known)] == [(2, 0), (11, 1)]
+    read, download = [], storage.read
+    monkeypatch.setattr(storage, "read", lambda name: read.append(name) or download(name))
+    assert [(each.partition, each.seq - known[0].seq) for each in newest_manifests(storage)] == [(2, 0), (11, 1)]
     assert read == [Lineage(storage, 11).name(known[1].seq + 1)]
 
 

@@ -1,0 +1,224 @@
+"""Brings rollback signals to their topic, at least once, and raises those of severe issues.
+
+A signal, and later its end, is first created in the lake, then published, then marked as published. Any worker
+publishes it again if the mark is missing after a while: then its writer has died, or no broker accepted it.
+
+A severe issue waits for the lake only briefly. Then it is published, and recorded under the same ID once the lake is
+back. So one thread uses the lake, and another only Kafka.
+"""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from contracts.durations import MINUTE
+from contracts.errors import EvidenceError
+from contracts.flags import Contract, ContractBook
+from pipeline.clock import Clock
+from pipeline.lane import Lane
+from pipeline.settings import Settings
+from pipeline.write.producer import OutgoingRecord, deliver
+from signals.rules.severe_issue import severe_issues
+from signals.signal import Scope, Signal
+from signals.store import SignalStore
+
+log = logging.getLogger(__name__)
+
+LAKE_TIMEOUT: Final = 3_000_000
+"""How long a severe issue waits to be recorded before it is published, in µs."""
+
+_CHECK_INTERVAL: Final = 20_000_000  # µs between two looks at the signals of other workers
+_RETRY: Final = 5_000_000
+_ACK_TIMEOUT_S: Final = 10.0
+_ANY_PARTITION: Final = -1
+
+_Message = tuple[str, int | None]
+"""The ID of a signal, and its end."""
+
+
+class _Issue(NamedTuple):
+    signal: Signal
+    noticed_at: int
+    """Monotonic µs."""
+
+
+class SignalPublisher:
+    """Publishes the signals of one worker. Any thread may give it events and signals."""
+
+    def __init__(
+        self, settings: Settings, store: SignalStore, clock: Clock, on_change: Callable[[Signal], None] = lambda _: None
+    ) -> None:
+        """`on_change` is called with each signal when it changes, and again later."""
+        self.store = store
+        self._settings = settings
+        self._clock = clock
+        self._on_change = on_change
+        self._contracts: Sequence[Contract] = ()
+        self._lake = Lane()
+        self._kafka = Lane()
+        self._checked_at = 0
+        self._has_news = False
+        """Whether something was delivered or has ended since the last look at the lake."""
+        self._abandoned: set[_Message] = set()
+        """What was not published at the last check. Its worker normally publishes it before the next one."""
+
+        self._lock = threading.RLock()  # for all that follows; never held during a request
+        self._reported: dict[Scope, int] = {}
+        """When a severe issue was last reported, in µs."""
+        self._unrecorded: dict[str, _Issue] = {}  # by ID, oldest first
+        self._ended: set[str] = set()  # by this worker
+        self._queue: dict[_Message, Signal] = {}
+        self._delivered: set[_Message] = set()
+
+    def use(self, book: ContractBook) -> None:
+        """Look for the severe issues of these flags from now on."""
+        self._contracts = [contract for contract in book if contract.rollback_rules]
+
+    def notice(self, events: pa.RecordBatch, partition: int) -> bool:
+        """Return whether events report a severe issue that may need a signal; if so, it is raised in the background.
+
+        The signal does not wait for their checkpoint, which may be behind those of other partitions, or a long close.
+        """
+        is_urgent = False
+        for signal in severe_issues(self._contracts, [events], partition):
+            with self._lock:
+                if signal.time - self._reported.get(signal.scope, 0) > MINUTE:  # a restart takes longer to recognise
+                    self._reported[signal.scope] = signal.time
+                    self._unrecorded[signal.id] = _Issue(signal, self._clock.mono())
+                    is_urgent = True
+        return is_urgent
+
+    def report(self, events: Iterable[pa.RecordBatch], partition: int) -> None:
+        """Raise the severe issues among events that are about to be committed. Raises StorageUnavailable.
+
+        If the worker dies before the commit, the next one reads the events again, and finds the signals raised.
+        """
+        if issues := [*severe_issues(self._contracts, events, partition)]:
+            self._record_issues()  # first, since they may be published already
+            self.publish(signal for signal in issues if self.store.add(signal))
+
+    def publish(self, signals: Iterable[Signal]) -> None:
+        """Publish signals, or their ends, in the background."""
+        for signal in signals:
+            self._on_change(signal)
+            if signal.ended is not None:
+                log.info("rollback signal %s of %s, %s has ended", signal.id, signal.flag_key, signal.rule)
+                with self._lock:
+                    self._ended.add(signal.id)  # the lake tells whether its beginning must be published first
+                self._has_news = True
+            elif self._enqueue(signal):
+                log.warning("rollback signal %s of %s, %s: %s", signal.id, signal.flag_key, signal.rule, signal.summary)
+
+    def start_due(self) -> None:
+        """Record and send what waits, in threads; call it a few times a second."""
+        mono = self._clock.mono()
+        is_check_due = mono - self._checked_at >= _CHECK_INTERVAL
+        if self._unrecorded or self._has_news or is_check_due:
+            self._lake.start(partial(self._use_lake, is_check=is_check_due), mono)
+        self._publish_overdue(mono - LAKE_TIMEOUT)
+        if self._queue:
+            self._kafka.start(self._send, mono)
+
+    async def finish(self) -> None:
+        """Record and send what waits, for the last time."""
+        await self._lake.finish()
+        await self._kafka.finish()
+        await asyncio.to_thread(self._use_lake, is_check=True)
+        self._publish_overdue(self._clock.mono())
+        if self._queue:
+            await asyncio.to_thread(self._send)
+            await asyncio.to_thread(self._use_lake, is_check=False)
+
+    def _publish_overdue(self, noticed_by: int) -> None:
+        """Publish the first unrecorded issue of each harm that has no signal, as far as this worker knows."""
+        with self._lock:
+            first: dict[Scope, Signal] = {}
+            for signal, noticed_at in self._unrecorded.values():
+                if noticed_at <= noticed_by and not self.store.covers(signal):
+                    first.setdefault(signal.scope, signal)
+            self.publish(signal for signal in first.values() if not self._is_published(signal))
+
+    def _use_lake(self, *, is_check: bool) -> None:
+        self._has_news = False
+        try:
+            if self._unrecorded:
+                self._record_issues()
+            self._reconcile(is_check=is_check)
+        except Exception as error:
+            is_unforeseen = not isinstance(error, EvidenceError | FileNotFoundError)
+            log.warning("cannot record rollback signals; retrying in 5 s: %s", error, exc_info=is_unforeseen)
+            self._has_news = True
+            self._lake.due_at = self._clock.mono() + _RETRY
+
+    def _record_issues(self) -> None:
+        self.store.all()  # another worker may have ended the last signal
+        with self._lock:
+            issues = [issue.signal for issue in self._unrecorded.values()]
+
+        for signal in sorted(issues, key=self._is_published, reverse=True):
+            if self.store.add(signal):
+                self.publish([signal])
+            with self._lock:
+                self._unrecorded.pop(signal.id, None)
+                if self._is_published(signal) and not self.store.has(signal):  # another worker's signal replaces it
+                    withdrawn = signal.model_copy(update={"ended": signal.time})
+                    self._on_change(withdrawn)
+                    self._enqueue(withdrawn)
+
+    def _reconcile(self, *, is_check: bool) -> None:
+        """Mark what was delivered. Queue what this worker has ended, and at a check what others have abandoned."""
+        unsent = {_message(signal): signal for signal in self.store.unsent()}
+        for message, signal in unsent.items():
+            if message in self._delivered:
+                self.store.mark_sent(signal)
+            elif signal.id in self._ended or (is_check and message in self._abandoned):
+                self._enqueue(signal)
+
+        if is_check:
+            self._checked_at = self._clock.mono()
+            self._abandoned = set(unsent)
+            for signal in self.store.known():  # the worker that raised one may have died before the next scrape
+                self._on_change(signal)
+
+    def _is_published(self, signal: Signal) -> bool:
+        with self._lock:
+            return _message(signal) in self._queue or _message(signal) in self._delivered
+
+    def _enqueue(self, signal: Signal) -> bool:
+        """Queue a signal unless this worker has done so before; return whether it is new."""
+        with self._lock:
+            if self._is_published(signal):
+                return False
+            self._queue[_message(signal)] = signal
+            return True
+
+    def _send(self) -> None:
+        with self._lock:
+            signals = [*self._queue.values()]
+        now, topic = self._clock.now() // 1_000, self._settings.signals_topic
+        records = [
+            OutgoingRecord(topic, _ANY_PARTITION, each.flag_key.encode(), each.to_bytes(), (), now) for each in signals
+        ]
+        try:
+            accepted, problem = deliver(self._settings.librdkafka(), records, _ACK_TIMEOUT_S)
+        except Exception as error:  # noqa: BLE001 - signals never stop the pipeline
+            accepted, problem = [], str(error)
+
+        with self._lock:
+            for signal, record in zip(signals, records, strict=True):
+                if record in accepted:
+                    del self._queue[_message(signal)]
+                    self._delivered.add(_message(signal))
+                    self._has_news = True
+        if problem:
+            log.error("rollback signals are sent again later: %s: %s; run: evidence topics check", topic, problem)
+            self._kafka.due_at = self._clock.mono() + _RETRY
+
+
+def _message(signal: Signal) -> _Message:
+    return signal.id, signal.ended
