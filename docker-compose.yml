@@ -117,8 +117,10 @@ services:
   respond:
     <<: *evidence
     command: [respond]  # add --apply to change flags; see docs/rolling-back.md
+    hostname: respond
     environment:
       <<: *environment
+      EVIDENCE_WEB_HOST: respond
       APPRISE_URLS: ${APPRISE_URLS:-}
       PAGES_URL: ${PAGES_URL:-}
       FLAGS_SERVICE: ${FLAGS_SERVICE:-}

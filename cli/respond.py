@@ -13,6 +13,8 @@ from cli.console import JsonOption, say
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe
+from operations.respond.access import AccessChecks
+from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from operations.respond.next_steps import NextSteps, StepChange
 from operations.respond.notifications import Notifier
 from operations.respond.readout_process import ReadoutProcess
@@ -23,6 +25,7 @@ from pipeline.clock import Clock
 from pipeline.read.topic_reader import KafkaReader
 from pipeline.settings import load
 from pipeline.telemetry.logs import configure
+from pipeline.telemetry.monitor import Monitor
 
 
 def respond(  # noqa: PLR0913 - the options of the command
@@ -79,12 +82,17 @@ def respond(  # noqa: PLR0913 - the options of the command
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
-    process = ReadoutProcess()
-    if readouts:
-        steps = NextSteps(settings, process.compute, notifier, pages_url, show)
-        threading.Thread(target=steps.run, args=(Clock().now, stop), daemon=True).start()
+    clock, process = Clock().now, ReadoutProcess()
+    steps = NextSteps(settings, process.compute, notifier, pages_url, show) if readouts else None
+    access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
+    for background in (steps, access):
+        if background is not None:
+            threading.Thread(target=background.run, args=(clock, stop), daemon=True).start()
+
+    health = ResponderHealth(responder, notifier, access, steps, clock, started_at=clock())
     try:
-        responder.run(Clock().now, stop)
+        with Monitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
+            responder.run(clock, stop)
     finally:
         process.stop()
 

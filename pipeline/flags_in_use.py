@@ -9,7 +9,7 @@ valid file stays known: the lake has its last version.
 import logging
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
@@ -132,20 +132,36 @@ class FlagsInUse:
                 log.info("flag %s: using version %s", flag, own)
 
 
+@dataclass(frozen=True, slots=True)
+class Released:
+    """The latest version of each flag file in the lake."""
+
+    book: ContractBook = field(default_factory=ContractBook)
+    sources: Sources = field(default_factory=dict)
+
+    def with_files(self, directory: Path) -> FlagFiles:
+        """Return the files of a directory, with the released versions of other flags. Raises SettingsError."""
+        own = flag_files(directory, self.sources)
+        flags, experiments = own.contracts.flags, own.contracts.experiments
+        others = [each for each in self.book if each.flag_key not in flags and each.experiment_key not in experiments]
+        return replace(own, contracts=ContractBook([*own.contracts, *others]))
+
+
 def known_flags(directory: Path, storage: Storage) -> FlagFiles:
     """Return the flag files as a worker sees them: of flags without a valid file here, it uses what the lake has.
 
     Writes nothing. If the lake cannot be read, only the own files count.
     """
-    store = ContractStore(storage)
     try:
-        latest = _latest(store.releases())
-        own, released = flag_files(directory, _sources(store, latest)), _book_of(store, latest)
+        return read_released(ContractStore(storage)).with_files(directory)
     except EvidenceError:
         return flag_files(directory)
-    flags, experiments = own.contracts.flags, own.contracts.experiments
-    others = [each for each in released if each.flag_key not in flags and each.experiment_key not in experiments]
-    return replace(own, contracts=ContractBook([*own.contracts, *others]))
+
+
+def read_released(store: ContractStore) -> Released:
+    """Return the flag files that workers use. After the first call on a store, this takes one listing."""
+    latest = _latest(store.releases())
+    return Released(_book_of(store, latest), _sources(store, latest))
 
 
 def _latest(releases: Sequence[Release]) -> dict[str, Release]:

@@ -168,7 +168,10 @@ class Settings(BaseModel):
 
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)
     web_port: int = _setting(
-        6066, "Port of the worker's web server; 0 disables it. A relay's default is 6065", ge=0, le=_GREATEST_PORT
+        6066,
+        "Port of the worker's web server; 0 disables it. A relay's default is 6065, the responder's 6064",
+        ge=0,
+        le=_GREATEST_PORT,
     )
     log_level: Annotated[Literal["DEBUG", "INFO", "WARNING", "ERROR"], BeforeValidator(str.upper)] = _setting(
         "INFO", "Minimum log level"

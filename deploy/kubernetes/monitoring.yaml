@@ -12,3 +12,19 @@ spec:
       app.kubernetes.io/component: worker
   podMetricsEndpoints:
     - port: web
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: evidence-respond
+  labels:
+    release: kube-prometheus-stack
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: evidence
+      app.kubernetes.io/component: respond
+  podMetricsEndpoints:
+    - port: web
+      relabelings:
+        - {targetLabel: job, replacement: evidence-respond}

@@ -26,6 +26,18 @@ spec:
             - configMapRef: {name: evidence}
             - secretRef: {name: evidence, optional: true}
             - secretRef: {name: evidence-respond, optional: true} # FLAGS_*, APPRISE_URLS and PAGES_URL
+          env:
+            - name: EVIDENCE_WEB_HOST
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          ports:
+            - {name: web, containerPort: 6064}
+          startupProbe:
+            httpGet: {path: /livez, port: web}
+            failureThreshold: 30
+          livenessProbe:
+            httpGet: {path: /livez, port: web}
+            timeoutSeconds: 10
+            failureThreshold: 6
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

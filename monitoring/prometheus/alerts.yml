@@ -88,6 +88,50 @@ groups:
           summary: The relay cannot use {{ $value | humanizePercentage }} of what it should relay from {{ $labels.topic }}.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerelaydeadletters'
 
+      - alert: EvidenceResponderDown
+        expr: >-
+          up{job="evidence-respond"} == 0 or evidence_responder_lag_seconds > 120
+          or (absent(up{job="evidence-respond"}) and on () count(last_over_time(up{job="evidence-respond"}[7d])))
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: The responder is down or stuck, so signals roll nothing back.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceresponderdown'
+
+      - alert: EvidenceRollbackFailed
+        expr: time() - evidence_responder_rollback_failure_timestamp_seconds < 900
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: The rollback of {{ $labels.flag_key }} has failed.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbackfailed'
+
+      - alert: EvidenceNotificationsFailing
+        expr: >-
+          evidence_responder_notification_failure_timestamp_seconds > 0
+          and time() - evidence_responder_notification_failure_timestamp_seconds < 3600
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: The responder cannot notify channel {{ $labels.channel }}.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencenotificationsfailing'
+
+      - alert: EvidenceFlagAccessFailing
+        expr: evidence_responder_flag_access == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The responder could not roll {{ $labels.flag_key }} back.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagaccessfailing'
+
+      - alert: EvidenceReadoutsFailing
+        expr: evidence_responder_failing_readouts > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: Readouts fail, so nobody is notified of next steps.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereadoutsfailing'
+
       - alert: EvidenceRulesBehind
         expr: >-
           min by (flag_key, rules) (evidence_rules_lag_seconds{rules="window"}) > 600

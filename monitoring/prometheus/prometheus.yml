@@ -21,3 +21,8 @@ scrape_configs:
       - names: [relay]
         type: A
         port: 6065
+  - job_name: evidence-respond
+    dns_sd_configs:
+      - names: [respond]
+        type: A
+        port: 6064

@@ -19,8 +19,6 @@ class FlagdFile:
         if not path.is_file():
             raise SettingsError(f"{path} is not a file; set --url to the path of flagd's flag definitions")
         self._path = path
-        self._yaml = YAML()
-        self._yaml.preserve_quotes = True
         self._is_yaml = path.suffix in {".yaml", ".yml"}
         self._edited_before: dict[int, int] = {}
         """By the time of an own write: the last edit by someone else. Rolling back one flag restarts no other."""
@@ -35,8 +33,10 @@ class FlagdFile:
         return f"Set the flag to {rollback.target} in {self._path.name}"
 
     def _change(self, path: Path, rollback: Rollback) -> None:
+        yaml = YAML()  # threads cannot share one
+        yaml.preserve_quotes = True
         text = path.read_text(encoding="utf-8-sig")
-        document: Any = self._yaml.load(text) if self._is_yaml else json.loads(text)
+        document: Any = yaml.load(text) if self._is_yaml else json.loads(text)
         flag = _find_flag(document["flags"], rollback.signal.flag_key, path.name)
         variants = {_variant_name(key): value for key, value in flag["variants"].items()}
         matching = [name for name, value in variants.items() if rollback.is_target(name, value)]
@@ -54,7 +54,7 @@ class FlagdFile:
         draft = path.with_name(f".{path.name}.tmp")
         with draft.open("w", encoding="utf-8") as file:
             if self._is_yaml:
-                self._yaml.dump(document, file)
+                yaml.dump(document, file)
             else:
                 print(json.dumps(document, indent=2, ensure_ascii=False), file=file)
         shutil.copymode(path, draft)

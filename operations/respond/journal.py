@@ -2,8 +2,10 @@
 
 import hashlib
 import logging
+from functools import partial
 
 from contracts.errors import StorageUnavailable
+from operations.respond.deadline import Deadline
 from signals.signal import Signal
 from sinks.storage import Storage
 
@@ -11,26 +13,42 @@ log = logging.getLogger(__name__)
 
 
 class Journal:
-    """One small file per signal and step. An unavailable lake is logged, and does not prevent a rollback."""
+    """One small file per signal and step. While the lake is unavailable, entries wait in memory."""
 
-    def __init__(self, storage: Storage, *, apply: bool) -> None:
+    def __init__(self, storage: Storage, deadline: Deadline, *, apply: bool) -> None:
         self._storage = storage
+        self._deadline = deadline
         self._directory = "responses" if apply else "responses/dry-run"
+        self._unsaved: dict[str, str] = {}
+        self._has_warned = False
 
     def read(self, signal: Signal, step: str) -> str | None:
+        name = self._name(signal, step)
         try:
-            return self._storage.read(self._name(signal, step)).decode()
+            return self._unsaved.get(name) or self._deadline.call(partial(self._storage.read, name)).decode()
         except FileNotFoundError:
             return None
         except StorageUnavailable as error:
-            log.warning("an earlier response may be repeated: %s", error)
+            self._warn(error)
             return None
 
     def write(self, signal: Signal, step: str, text: str) -> None:
+        """Add an entry, from any thread. It is durable after the next `save` that reaches the lake."""
+        self._unsaved.setdefault(self._name(signal, step), text)
+
+    def save(self) -> None:
         try:
-            self._storage.create_once(self._name(signal, step), text.encode())
+            for name, text in self._unsaved.copy().items():
+                self._deadline.call(partial(self._storage.create_once, name, text.encode()))
+                del self._unsaved[name]
+                self._has_warned = False
         except StorageUnavailable as error:
-            log.warning("a restart may repeat this response: %s", error)
+            self._warn(error)
+
+    def _warn(self, error: StorageUnavailable) -> None:
+        if not self._has_warned:
+            log.warning("responding without the lake, so a restart may repeat a response: %s", error)
+        self._has_warned = True
 
     def _name(self, signal: Signal, step: str) -> str:
         return f"{self._directory}/{hashlib.sha256(signal.id.encode()).hexdigest()[:16]}.{step}"

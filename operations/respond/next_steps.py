@@ -6,7 +6,7 @@ It runs beside the responder, in a thread of its own, and never changes a flag.
 import hashlib
 import logging
 import threading
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
@@ -15,13 +15,11 @@ import msgspec
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.figures import amount
-from contracts.flags import Contract
+from operations.freshness import InputsReader, ReadoutInputs
 from operations.respond.notifications import Notification, Notifier
-from pipeline.flags_in_use import known_flags
+from pipeline.flags_in_use import read_released
 from pipeline.settings import Settings
-from signals.store import SignalStore
-from sinks.committing.lineage import newest_manifests
-from sinks.committing.manifest import Manifest
+from sinks.committing.contract_store import ContractStore
 from sinks.query.snapshot import active_flags
 from sinks.storage import open_storage
 
@@ -89,11 +87,14 @@ class NextSteps:
         self._pages_url = pages_url.rstrip("/")
         self._show = show
         self._storage = open_storage(settings.lake)
-        self._signals = SignalStore(self._storage)
-        self._manifests = list[Manifest]()
-        self._inputs: dict[str, Hashable] = {}
+        self._contracts = ContractStore(self._storage)
+        self._inputs_reader = InputsReader(settings.lake)
+        self._inputs: dict[str, ReadoutInputs] = {}
         """By flag: what its last readout was computed from."""
         self._told: dict[str, _Told] = {}
+        self._saving = threading.Lock()  # each notification has a thread
+        self.failing = 0
+        """How many readouts have failed in the last round."""
 
     def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
         """Follow the readouts until stopped."""
@@ -101,41 +102,33 @@ class NextSteps:
         while not stop.wait(pause / 1e6):
             try:
                 pause = self.step(clock)
-            except (EvidenceError, OSError) as error:
-                log.warning("readouts are checked again in a minute: %s", error)
-                pause = MINUTE
-            except Exception:
-                log.exception("readouts are checked again in a minute")
+            except Exception as error:
+                is_unforeseen = not isinstance(error, EvidenceError | OSError)
+                log.warning("readouts are checked again in a minute: %s", error, exc_info=is_unforeseen)
+                self.failing = max(self.failing, 1)
                 pause = MINUTE
 
     def step(self, clock: Callable[[], int]) -> int:
         """Check the flags with new data; return the pause until the next round."""
         began, cpu = clock(), 0
-        for flag_key, inputs in self._due(began).items():
+        due = self._due(began)
+        for flag_key, inputs in due.items():
             computed = self._compute(flag_key)
             cpu += computed.cpu
             if computed.readout is not None:
                 self._consider(flag_key, computed.readout, clock())
                 self._inputs[flag_key] = inputs
+        self.failing = sum(self._inputs.get(flag_key) is not inputs for flag_key, inputs in due.items())
         return max(began + max(MINUTE, round(cpu / _SHARE)) - clock(), 0)
 
-    def _due(self, now: int) -> dict[str, Hashable]:
+    def _due(self, now: int) -> dict[str, ReadoutInputs]:
         """Return the flags with recent events whose readout may have changed, and what it depends on."""
-        self._manifests = newest_manifests(self._storage, self._manifests)
-        if not self._manifests:
-            return {}
-        flags = known_flags(self._settings.flags, self._storage).contracts.flags
-        signals = self._signals.all()
-
-        due: dict[str, Hashable] = {}
-        for flag_key, contract in flags.items():
-            own = tuple((signal.id, signal.ended) for signal in signals if signal.flag_key == flag_key)
-            inputs = contract.version, own, _records(contract, self._manifests), now // HOUR  # steps wait for days too
-            if inputs != self._inputs.get(flag_key):
-                due[flag_key] = inputs
+        book = read_released(self._contracts).with_files(self._settings.flags).contracts
+        current = self._inputs_reader.read(book, now)
+        due = {flag_key: inputs for flag_key, inputs in current.items() if inputs.outdate(self._inputs.get(flag_key))}
 
         # A verdict can still change when the last metric windows end.
-        longest = max((flags[flag_key].window_us for flag_key in due), default=0)
+        longest = max((book.flags[flag_key].window_us for flag_key in due), default=0)
         active = active_flags(self._storage, [*due], now - longest - DAY) if due else []
         return {flag_key: due[flag_key] for flag_key in active}
 
@@ -184,7 +177,8 @@ class NextSteps:
 
     def _save(self, flag_key: str) -> None:
         try:
-            self._storage.replace(_name(flag_key), msgspec.json.encode(self._told[flag_key]))
+            with self._saving:
+                self._storage.replace(_name(flag_key), msgspec.json.encode(self._told[flag_key]))
         except StorageUnavailable as error:
             log.warning("a restart may repeat a notification: %s", error)
 
@@ -198,13 +192,6 @@ def _verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
             value, control = (amount(row[name], row["kind"]) for name in ("value", "control_value"))
             return f"{sentence}: {value}, and {control} for {readout['control']}."
     return f"{sentence}."
-
-
-def _records(contract: Contract, manifests: Sequence[Manifest]) -> Hashable:
-    """Return a value that changes when a flag gets records, or when some that name no flag arrive."""
-    uses = [use for manifest in manifests for use in manifest.contracts.values() if use.flag_key == contract.flag_key]
-    without_flag = sum(manifest.totals.get("by_unit", 0) for manifest in manifests)
-    return tuple(last for use in uses for _, last in use.offsets.values()), without_flag
 
 
 def _name(flag_key: str) -> str:

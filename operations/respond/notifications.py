@@ -39,20 +39,35 @@ class Notifier:
     def __init__(self, urls: Sequence[str]) -> None:
         """Raise SettingsError for a URL that Apprise does not understand."""
         self._channels = [_open_channel(url, number) for number, url in enumerate(urls, 1)]
+        self.failed_at = dict.fromkeys(range(1, len(urls) + 1), 0.0)
+        """By channel: when its last attempt failed, in seconds since the epoch; 0 if that succeeded."""
 
-    def send(self, notification: Notification, on_finished: Callable[[], None]) -> None:
+    def send(self, notification: Notification, on_finished: Callable[[], None] = lambda: None) -> None:
         """Return at once; `on_finished` is called when no channel is being retried any more."""
 
         def deliver_to_all() -> None:
             with ThreadPoolExecutor(len(self._channels)) as pool:
                 for number, channel in enumerate(self._channels, 1):
-                    pool.submit(_deliver, channel, number, notification)
+                    pool.submit(self._deliver, channel, number, notification)
             on_finished()
 
         if self._channels:
             threading.Thread(target=deliver_to_all, daemon=True).start()
         else:
             on_finished()
+
+    def _deliver(self, notify: Callable[..., object], number: int, notification: Notification) -> None:
+        body = "\n".join([*map(neutralize, notification.lines), notification.link])
+        kind = "failure" if notification.needs_action else "warning"
+        for attempt, pause in enumerate(_PAUSES_S, 1):
+            time.sleep(pause)
+            if notify(title=neutralize(notification.title), body=body, notify_type=kind, body_format="text"):
+                self.failed_at[number] = 0
+                return
+            self.failed_at[number] = time.time()
+            log.error(
+                "notification URL %d failed, attempt %d of %d; check the channel", number, attempt, len(_PAUSES_S)
+            )
 
 
 def neutralize(text: str) -> str:
@@ -72,13 +87,3 @@ def _open_channel(url: str, number: int) -> Callable[..., object]:
         raise SettingsError(f"notification URL {number} is invalid; write an Apprise URL such as slack://A/B/C")
     notify: Callable[..., object] = channel.notify
     return notify
-
-
-def _deliver(notify: Callable[..., object], number: int, notification: Notification) -> None:
-    body = "\n".join([*map(neutralize, notification.lines), notification.link])
-    kind = "failure" if notification.needs_action else "warning"
-    for attempt, pause in enumerate(_PAUSES_S, 1):
-        time.sleep(pause)
-        if notify(title=neutralize(notification.title), body=body, notify_type=kind, body_format="text"):
-            return
-        log.error("notification URL %d failed, attempt %d of %d; check the channel", number, attempt, len(_PAUSES_S))

@@ -6,17 +6,20 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
+from subprocess import PIPE
 from typing import Final
 
 from operations.respond.next_steps import Computed
+from sinks.storage.file_cache import sharing_environment
 
 log = logging.getLogger(__name__)
 
 _NICENESS: Final = 10
+_TIMEOUT_S: Final = 3_600
 
 
 class ReadoutProcess:
-    """Runs `evidence readout --json`, with this process's settings."""
+    """Runs `evidence readout --json`, with this process's settings and cache."""
 
     def __init__(self) -> None:
         self._running: subprocess.Popen[bytes] | None = None
@@ -29,11 +32,15 @@ class ReadoutProcess:
             return Computed(None, 0)
         command = [sys.executable, "-m", "evidence_pipeline", "readout", "--json", "--", flag_key]
         before = _cpu_of_children()
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:  # noqa: S603
+        with subprocess.Popen(command, stdout=PIPE, stderr=PIPE, env=sharing_environment()) as process:  # noqa: S603
             self._running = process
             with suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, process.pid, _NICENESS)
-            output, errors = process.communicate()
+            try:
+                output, errors = process.communicate(timeout=_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                process.kill()
+                output, errors = b"", b"its readout has not ended within an hour"
         cpu = _cpu_of_children() - before
 
         if process.returncode == 0:

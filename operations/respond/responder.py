@@ -8,7 +8,9 @@ stopped while others continue.
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote
 
@@ -16,15 +18,24 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError, KafkaError
 from contracts.figures import duration
 from contracts.flags import ContractBook
+from operations.respond.deadline import Deadline
 from operations.respond.journal import Journal
 from operations.respond.notifications import Notification, Notifier
-from operations.respond.rollback import FlagService, FlagServiceUnavailable, Rollback, RollbackRefused
+from operations.respond.rollback import (
+    FlagService,
+    FlagServiceUnavailable,
+    Rollback,
+    RollbackRefused,
+    roll_back,
+    rollback_target,
+)
 from operations.respond.topics import RecentExposures, read_signals
 from pipeline.decode.decoder import Decoder
-from pipeline.flags_in_use import known_flags
+from pipeline.flags_in_use import Released, read_released
 from pipeline.read.topic_reader import Tail, TopicReader
 from pipeline.settings import Settings
 from signals.signal import Signal
+from sinks.committing.contract_store import ContractStore
 from sinks.storage import open_storage
 
 log = logging.getLogger(__name__)
@@ -95,40 +106,54 @@ class Responder:
         self._reader = reader
         self._notifier = notifier
         self._show = show
-        self._storage = open_storage(settings.lake)
-        self._journal = Journal(self._storage, apply=policy.apply)
+        storage = open_storage(settings.lake)
+        self._deadline = Deadline()
+        self._journal = Journal(storage, self._deadline, apply=policy.apply)
+        self._contracts = ContractStore(storage)
+        self._released = Released()
+        self._flags_read_at = 0
         self._signals = Tail(reader, settings.signals_topic, _SIGNALS)
         self._seen: set[str] = set()
         self._ended: set[str] = set()
         self._incidents: list[_Incident] = []
         self._exposures: RecentExposures | None = None
-        self._book = ContractBook()
+        self.book = ContractBook()
+        self.attempted_at = 0
+        """When the last step began."""
+        self.succeeded_at = 0
+        self.failed_at: dict[str, int] = {}
+        """By flag: when a rollback last failed."""
 
     def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
         """Respond until stopped. Only the first step raises KafkaError: it shows a wrong setting."""
-        self._read_flag_files()
         self.step(clock)
         while not stop.wait(_PAUSE_S):
             try:
                 self.step(clock)
             except KafkaError as error:
                 log.warning("retrying: %s", error)
+        self._journal.save()
 
     def step(self, clock: Callable[[], int]) -> None:
         """Read new signals, change flags, and check earlier changes."""
+        self.attempted_at = clock()
         try:
             self._admit(read_signals(self._signals), clock())
             for incident in self._incidents:
                 if not incident.change and not incident.closed_at:
                     self._act(incident, clock)
+            self._journal.save()
             self._verify_all(clock())
+            self.succeeded_at = clock()
         finally:
             self._report_unverified(clock())
+            self._journal.save()
 
     def _admit(self, signals: list[Signal], now: int) -> None:
         self._ended.update(signal.id for signal in signals if signal.ended is not None)
-        if signals:
+        if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
+            self._flags_read_at = now
 
         for signal in signals:
             if signal.id in self._seen or signal.time < now - DAY:
@@ -155,7 +180,7 @@ class Responder:
             is_current = "still_exposed" not in incident.reported or incident.closed_at
             if is_current and _subject(incident.signals[0]) == _subject(signal):
                 return incident
-        incident = _Incident([], now, self._target(signal.flag_key))
+        incident = _Incident([], now, rollback_target(self.book.flags.get(signal.flag_key)))
         self._incidents.append(incident)
         return incident
 
@@ -193,12 +218,15 @@ class Responder:
         if self._policy.service is None:
             raise RollbackRefused("no flag service is configured")
 
-        rollback = Rollback(signal, incident.target, self._policy.apply, self._book.flags.get(signal.flag_key))
+        rollback = Rollback(signal, incident.target, self._policy.apply, self.book.flags.get(signal.flag_key))
         try:
-            return self._policy.service.roll_back(rollback)
-        except (AttributeError, LookupError, TypeError, ValueError) as error:
-            problem = f"the flag service gave an unexpected answer ({type(error).__name__})"
-            raise FlagServiceUnavailable(f"{problem}; check --url and --environment") from error
+            change = roll_back(self._policy.service, rollback)
+        except (FlagServiceUnavailable, RollbackRefused):
+            if self._policy.apply:
+                self.failed_at[signal.flag_key] = now
+            raise
+        self.failed_at.pop(signal.flag_key, None)
+        return change
 
     def _verify_all(self, now: int) -> None:
         self._incidents = [incident for incident in self._incidents if _is_watched(incident, now)]
@@ -208,7 +236,7 @@ class Responder:
             return
 
         if self._exposures is None:
-            decoder = Decoder(self._book, self._settings.max_value_bytes, self._settings.max_future)
+            decoder = Decoder(self.book, self._settings.max_value_bytes, self._settings.max_future)
             self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
         self._exposures.update(now)
         for incident in changed:
@@ -228,6 +256,7 @@ class Responder:
                 why = "All exposures of the flag have stopped, so what users get is unverified. Check the service."
                 self._report(incident, "unverified", f"{incident.change}. {why}")
         elif last - incident.changed_at > self._policy.grace:
+            self.failed_at[incident.signals[0].flag_key] = last
             problem = f"{incident.change}, but exposures still arrive {duration(last - incident.changed_at)} later"
             self._report(incident, "still_exposed", f"{problem}. Check targeting rules, overrides and cached flags.")
 
@@ -256,18 +285,14 @@ class Responder:
         self._notifier.send(_notification(signals, status, detail, self._policy.pages_url), record)
 
     def _read_flag_files(self) -> None:
+        with suppress(EvidenceError, FileNotFoundError):  # the last versions stay
+            self._released = self._deadline.call(partial(read_released, self._contracts))
         try:
-            self._book = known_flags(self._settings.flags, self._storage).contracts
+            self.book = self._released.with_files(self._settings.flags).contracts
         except EvidenceError as error:
-            log.warning("flags without a flag file roll back to the variation 'fallback': %s", error)
-
-    def _target(self, flag_key: str) -> str:
-        contract = self._book.flags.get(flag_key)
-        if contract is None:
-            return "fallback"
-        if contract.flag.rollback:
-            return contract.flag.rollback.default_variation
-        return contract.control or "fallback"
+            self.book = self._released.book
+            if not self._flags_read_at:
+                log.warning("flags that the lake does not know roll back to the variation 'fallback': %s", error)
 
 
 def _subject(signal: Signal) -> tuple[str | None, ...]:

@@ -16,6 +16,14 @@ class RollbackRefused(EvidenceError):
     """The flag was not changed, and a retry would not help."""
 
 
+class DryRun(RollbackRefused):
+    """The flag could have been changed."""
+
+    def __init__(self, change: str, served: str) -> None:
+        self.served = served
+        super().__init__(f"this is a dry run; --apply would {change}, and users would get {served}")
+
+
 class FlagServiceUnavailable(EvidenceError):
     """The flag service did not answer; retry later."""
 
@@ -61,7 +69,7 @@ class Rollback:
         if changed_at > self.signal.time:
             raise RollbackRefused("the flag was changed after the signal, so someone may have restarted it")
         if not self.apply:
-            raise RollbackRefused(f"this is a dry run; --apply would {change}, and users would get {served}")
+            raise DryRun(change, served)
 
 
 class FlagService(Protocol):
@@ -69,3 +77,21 @@ class FlagService(Protocol):
 
     def roll_back(self, rollback: Rollback) -> str:
         """Change the flag, and say what was done. Raises RollbackRefused or FlagServiceUnavailable."""
+
+
+def roll_back(service: FlagService, rollback: Rollback) -> str:
+    """Like `FlagService.roll_back`; an answer in an unknown form counts as an unavailable service."""
+    try:
+        return service.roll_back(rollback)
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
+        problem = f"the flag service gave an unexpected answer ({type(error).__name__})"
+        raise FlagServiceUnavailable(f"{problem}; check --url and --environment") from error
+
+
+def rollback_target(contract: Contract | None) -> str:
+    """Return the variation that a rollback of a flag serves."""
+    if contract is None:
+        return "fallback"
+    if contract.flag.rollback:
+        return contract.flag.rollback.default_variation
+    return contract.control or "fallback"

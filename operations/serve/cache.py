@@ -23,7 +23,6 @@ class Cached(Generic[_T]):
         self._compute = compute
         self._running: asyncio.Task[None] | None = None
         self._attempted_at = -math.inf  # monotonic seconds
-        self._is_outdated = False
         self.value: _T | None = None
         """It stays through an outage of the storage. Any other error removes it, since it may be wrong by now."""
         self.error: EvidenceError | None = None
@@ -33,12 +32,8 @@ class Cached(Generic[_T]):
 
     @property
     def staleness(self) -> float:
-        """Seconds since the last attempt ended; infinite before the first one, and after `invalidate`."""
-        return math.inf if self._is_outdated else time.monotonic() - self._attempted_at
-
-    def invalidate(self) -> None:
-        """Make a refresh due."""
-        self._is_outdated = True
+        """Seconds since the last attempt ended; infinite before the first one."""
+        return time.monotonic() - self._attempted_at
 
     def refresh(self, executor: Executor) -> asyncio.Future[None]:
         """Start the computation unless it is running; return a future of its end, which callers may cancel."""
@@ -58,7 +53,6 @@ class Cached(Generic[_T]):
 
     async def _run(self, executor: Executor) -> None:
         began = datetime.now(UTC)
-        self._is_outdated = False
         try:
             self.value = await asyncio.get_running_loop().run_in_executor(executor, self._compute)
         except (StorageUnavailable, FilesReplaced) as error:

@@ -1,11 +1,17 @@
 """Reads from the lake what the server shows. Every function blocks, so the server calls them in threads."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from contracts.errors import DamagedFile
+from operations.freshness import InputsReader, ReadoutInputs
+from pipeline.clock import Clock
+from pipeline.flags_in_use import read_released
 from readout.lake import observe
 from readout.readout import readout
 from readout.web.dead_letters import count_dead_letters
@@ -17,6 +23,9 @@ from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import read_lake
 from sinks.storage import open_storage
 
+if TYPE_CHECKING:
+    from contracts.flags import Contract
+
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
@@ -27,19 +36,13 @@ class Catalog:
     signals: Mapping[str, Signal]
     """By ID, oldest first."""
     reviews: Mapping[str, Review]
+    inputs: Mapping[str, ReadoutInputs]
+    """By flag; empty while the manifests cannot be read."""
 
     def urgent_signals(self, now: int) -> list[Signal]:
         """Return the signals that are open or await an acknowledgement, newest first."""
         waiting = {key for key, review in self.reviews.items() if review.acknowledgement is None}
         return [signal for signal in [*self.signals.values()][::-1] if signal.is_open(now) or signal.id in waiting]
-
-    def changed_flags(self, before: "Catalog") -> set[str]:
-        """Return the flags with a signal that was raised, ended or acknowledged since an earlier catalog."""
-        return {
-            signal.flag_key
-            for key, signal in self.signals.items()
-            if signal != before.signals.get(key) or self.reviews.get(key) != before.reviews.get(key)
-        }
 
 
 class CatalogReader:
@@ -49,15 +52,23 @@ class CatalogReader:
         self._storage = open_storage(lake)
         self._contracts = ContractStore(self._storage)
         self._signals = SignalStore(self._storage)
+        self._inputs = InputsReader(lake)
 
     def read(self) -> Catalog:
         """Return the current catalog. Raises LakeError, DamagedFile or StorageUnavailable."""
         read_lake(self._storage)
         experiments: dict[str, set[str | None]] = {}
+        current: dict[str, Contract] = {}
         for contract in map(self._contracts.load, self._contracts.versions()):
             experiments.setdefault(contract.flag_key, set()).add(contract.experiment_key)
+            current[contract.flag_key] = contract
+        current.update(read_released(self._contracts).book.flags)
+
+        inputs = {}
+        with suppress(DamagedFile, FileNotFoundError):  # each readout says what is wrong, and signals keep their pages
+            inputs = self._inputs.read(current.values(), Clock().now())
         signals = {signal.id: signal for signal in self._signals.all()}
-        return Catalog(experiments, signals, self._signals.reviews())
+        return Catalog(experiments, signals, self._signals.reviews(), inputs)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,16 +2,18 @@
 
 import asyncio
 import math
-import time
 from collections.abc import AsyncIterator, Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from contracts.errors import StorageUnavailable, UnknownFlag
 from operations.serve.cache import Cached
 from operations.serve.content import Catalog, CatalogReader, RenderedReadout, render_readout
+
+if TYPE_CHECKING:
+    from operations.freshness import ReadoutInputs
 
 FRESH_S: Final = 60.0
 """A page is computed at most this often, for any number of viewers."""
@@ -19,11 +21,8 @@ FRESH_S: Final = 60.0
 CATALOG_S: Final = 10.0
 """Between two looks for new flags and signals."""
 
-_WATCHED_S: Final = 600.0
-"""For this long after the start or a request, all readouts are kept fresh."""
-
-_UNWATCHED_S: Final = 3_600.0
-"""Between two refreshes of a readout otherwise."""
+_DETAIL_S: Final = 600.0
+"""How long the content of a page stays that is computed on request."""
 
 _RETRY_S: Final = 1.0
 _MOST_LOOKUPS: Final = 8
@@ -39,12 +38,13 @@ class Site:
         self.trace_url = trace_url
         self.catalog = Cached(CatalogReader(lake).read)
         self._readouts: dict[tuple[str, str | None], Cached[RenderedReadout]] = {}
+        self._inputs: dict[str, ReadoutInputs | None] = {}
+        """By flag: what its current readout was computed from."""
         self._details: dict[Hashable, Cached[Any]] = {}
         self._threads = {
             name: ThreadPoolExecutor(1, name) for name in ("catalog", "background", "viewed", "details", "lookups")
         }
         self._lookups = asyncio.Semaphore(_MOST_LOOKUPS)
-        self._viewed_at = time.monotonic()  # a server that starts with its workers has nothing to show at first
         self._is_warm = asyncio.Event()
 
     @asynccontextmanager
@@ -81,14 +81,12 @@ class Site:
     async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, Cached[Any]]:
         """Return a readout and its cache entry; raises why there is none."""
         await self.check_known(flag_key, experiment)
-        self._viewed_at = time.monotonic()
         entry = self._entry(flag_key, experiment)
         return await entry.get(self._threads["viewed"], FRESH_S), entry
 
     async def all_readouts(self, patience_s: float) -> dict[str, Cached[RenderedReadout]]:
         """Return the entry of each flag. The first requests wait up to `patience_s` until all are computed."""
         catalog = await self.current_catalog()
-        self._viewed_at = time.monotonic()
         with suppress(TimeoutError):
             await asyncio.wait_for(self._is_warm.wait(), patience_s)
         self._is_warm.set()
@@ -107,33 +105,39 @@ class Site:
             return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
 
     def _entry(self, flag_key: str, experiment: str | None = None) -> Cached[RenderedReadout]:
-        compute = partial(render_readout, self.lake, flag_key, experiment, self.trace_url)
+        compute = partial(self._render, flag_key, experiment)
         return self._readouts.setdefault((flag_key, experiment), Cached(compute))
 
+    def _render(self, flag_key: str, experiment: str | None) -> RenderedReadout:
+        if experiment is None and (catalog := self.catalog.value):
+            self._inputs[flag_key] = catalog.inputs.get(flag_key)
+        return render_readout(self.lake, flag_key, experiment, self.trace_url)
+
+    def _is_due(self, flag_key: str, catalog: Catalog) -> bool:
+        """Return whether a readout needs a refresh although nobody has opened it."""
+        entry, used, current = self._entry(flag_key), self._inputs.get(flag_key), catalog.inputs.get(flag_key)
+        if used and current and used.state != current.state:
+            return True
+        is_outdated = entry.error is not None or entry.value is None or current is None or current.outdate(used)
+        return is_outdated and entry.staleness > FRESH_S
+
     async def _refresh_catalog(self) -> None:
-        before = None
         while True:
             await self.catalog.refresh(self._threads["catalog"])
-            if before and self.catalog.value:
-                for flag_key in self.catalog.value.changed_flags(before):
-                    self._entry(flag_key).invalidate()
-            before = self.catalog.value
-
             for key, entry in [*self._details.items()]:
-                if _WATCHED_S < entry.staleness < math.inf:  # it may name units
+                if _DETAIL_S < entry.staleness < math.inf:  # it may name units
                     del self._details[key]
             await asyncio.sleep(CATALOG_S)
 
     async def _refresh_readouts(self) -> None:
         """Refresh one readout at a time, the stalest first."""
         while True:
-            catalog = self.catalog.value
-            entries = [self._entry(flag_key) for flag_key in catalog.experiments] if catalog else []
-            stalest = max(entries, key=lambda entry: entry.staleness, default=None)
-            is_watched = time.monotonic() - self._viewed_at < _WATCHED_S
-            if stalest and stalest.staleness > (FRESH_S if is_watched else _UNWATCHED_S):
-                await stalest.refresh(self._threads["background"])
-                continue
-            if catalog:
+            if catalog := self.catalog.value:
+                if due := [
+                    self._entry(flag_key) for flag_key in catalog.experiments if self._is_due(flag_key, catalog)
+                ]:
+                    stalest = max(due, key=lambda entry: entry.staleness)
+                    await stalest.refresh(self._threads["background"])
+                    continue
                 self._is_warm.set()
             await asyncio.sleep(0.25)

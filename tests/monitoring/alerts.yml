@@ -383,3 +383,66 @@ tests:
       - {series: 'evidence_relay_skipped_total{topic="t"}', values: 0x20}
       - {series: 'evidence_relay_dead_letters_total{topic="t"}', values: 0+5x20}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRelayDeadLetters",alertstate="firing"}', eval_time: 15m}]
+
+  - name: EvidenceResponderDown fires once the fault has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_lag_seconds', values: 2x5 200x30}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceResponderDown",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceResponderDown",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceResponderDown fires when its target disappears
+    interval: 1m
+    input_series: [{series: 'up{job="evidence-respond"}', values: 1x5}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceResponderDown",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceResponderDown",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceResponderDown fires when scrapes fail
+    interval: 1m
+    input_series: [{series: 'up{job="evidence-respond"}', values: 1x5 0x30}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceResponderDown",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceResponderDown",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceRollbackFailed fires once the fault has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}', values: _x20 1200x15}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceRollbackFailed",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceRollbackFailed",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceNotificationsFailing fires once the fault has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_notification_failure_timestamp_seconds{channel="1"}', values: 0x20 1200x15}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceNotificationsFailing",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceNotificationsFailing",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceFlagAccessFailing fires once the fault has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_flag_access{flag_key="route"}', values: 1x5 0x30}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceFlagAccessFailing",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceFlagAccessFailing",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceReadoutsFailing fires once the fault has lasted
+    interval: 1m
+    input_series: [{series: 'evidence_responder_failing_readouts', values: 0x5 1x30}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceReadoutsFailing",alertstate="firing"}', eval_time: 5m}
+      - expr: 'count(ALERTS{alertname="EvidenceReadoutsFailing",alertstate="firing"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{}', value: 1}]

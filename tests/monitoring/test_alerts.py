@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from operations.relay.metrics import RELAY_METRICS
+from operations.respond.metrics import RESPONDER_METRICS
 from pipeline.telemetry.metrics import METRICS
 from readout.web.manual import manual_page
 from tests.conftest import missing
@@ -69,7 +70,7 @@ def test_links_of_alerts_that_were_deployed_earlier_lead_to_them() -> None:
 
 def test_alerts_use_existing_metrics() -> None:
     used = {name for rule in RULES.values() for name in re.findall(r"\bevidence_\w+", rule["expr"])}
-    assert used <= METRICS.keys() | RELAY_METRICS.keys()
+    assert used <= METRICS.keys() | RELAY_METRICS.keys() | RESPONDER_METRICS.keys()
 
 
 def test_each_alert_has_a_severity() -> None:

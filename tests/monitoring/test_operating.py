@@ -12,6 +12,7 @@ import pytest
 from cli.console import Exit
 from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
+from operations.respond.metrics import RESPONDER_METRICS
 from pipeline.settings import describe
 from pipeline.telemetry.metrics import METRICS
 from sinks.committing.lineage import open_lake
@@ -104,9 +105,10 @@ def test_every_setting_is_in_the_table() -> None:
     assert table("| setting |") == cells
 
 
-def test_every_metric_is_in_the_table() -> None:
-    cells = [[f"`{name}`", ", ".join(f"`{each}`" for each in one.labels), one.help] for name, one in METRICS.items()]
-    assert table("| metric |") == cells
+@pytest.mark.parametrize(("header", "metrics"), [("| metric |", METRICS), ("| responder metric |", RESPONDER_METRICS)])
+def test_every_metric_is_in_the_table(header, metrics) -> None:
+    cells = [[f"`{name}`", ", ".join(f"`{each}`" for each in one.labels), one.help] for name, one in metrics.items()]
+    assert table(header) == cells
 
 
 def test_every_exit_code_is_in_the_table() -> None:

@@ -49,7 +49,7 @@ class Release:
         """Let the readout have these steps, a minute each and with new data; return those that people were told."""
         self.told.clear()
         for step in steps:
-            self.lab.publish("exposures", exposure(f"unit {self.now}", 12))
+            self.lab.publish("exposures", *[exposure(f"unit {self.now}", 12)] * (1 + self.computed))
             self.checkpoint()
             self.readout |= {"next_step": step, "next_steps": {"candidate": step}}
             self.now += MINUTE
@@ -87,6 +87,29 @@ def test_readouts_need_new_data_and_take_a_tenth_of_a_core(release):
     release.now += 30 * 24 * HOUR
     release.steps.step(lambda: release.now)
     assert release.computed == 2
+
+
+def test_a_readout_waits_for_a_tenth_more_data_or_an_hour_or_a_new_flag_file(release):
+    def computed_after(exposures, time=MINUTE):
+        release.lab.publish("exposures", *[exposure("a", 12)] * exposures)
+        release.checkpoint()
+        release.now += time
+        release.steps.step(lambda: release.now)
+        return release.computed
+
+    release.readout["next_step"] = None
+    assert [computed_after(count) for count in (100, 5, 5, 1, 5)] == [1, 1, 1, 2, 2]
+    assert computed_after(1, HOUR) == 3
+    (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")
+    assert computed_after(1) == 4
+
+
+def test_a_failing_readout_is_counted_until_it_succeeds(release):
+    results = iter([None, release.readout])
+    release.start(compute=lambda _: Computed(next(results), 0))
+    for failing in (1, 0):
+        release.goes("continue")
+        assert release.steps.failing == failing
 
 
 def test_a_real_readout_is_told_with_its_reason_and_link(release, monkeypatch):

@@ -5,14 +5,19 @@ import threading
 import pytest
 
 from contracts.durations import HOUR, MINUTE
+from operations.demo.broker import free_port
+from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from operations.respond.notifications import Notifier
 from operations.respond.responder import Policy, Responder
 from operations.respond.services import flag_service
 from pipeline.settings import Settings
+from pipeline.telemetry.monitor import Monitor
 from tests.contracts.records import a_record
 from tests.memory_reader import MemoryReader
+from tests.memory_storage import MemoryStorage
 from tests.operations.respond.doubles import webhook
 from tests.pipeline.lab import FLAG, exposure
+from tests.served import get
 from tests.signals.test_signal import DAY, SIGNAL
 from tests.waiting import until
 
@@ -166,3 +171,34 @@ def test_an_outage_is_retried_while_the_chat_hangs(scene):
         scene.hook.status = 200
         assert scene.after(0.5) == ["changed"]
         released.set()
+
+
+def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(scene, monkeypatch):
+    storage, is_back = MemoryStorage(), threading.Event()
+    monkeypatch.setattr("operations.respond.responder.open_storage", lambda _: storage)
+    scene.start()
+    scene.after(0.1)
+    storage.on_call = lambda *_: is_back.wait(60)
+    with monkeypatch.context() as patch:
+        patch.setattr("operations.respond.deadline.TIMEOUT_S", 0.05)
+        scene.signal()
+        assert scene.after(2) == ["changed", "rolled_back"]
+    is_back.set()
+    until(lambda: not scene.after(0.1) and len(storage.list("responses")) == 2)
+    scene.start()
+    assert (scene.after(2), len(scene.hook.changes)) == ([], 1)
+
+
+def test_metrics_show_a_failing_rollback_and_the_probe_a_stuck_responder(scene):
+    health = ResponderHealth(scene.responder, Notifier([]), None, None, lambda: scene.now, scene.now)
+    monitor, port = Monitor(RESPONDER_METRICS, health.samples, health.why_not_live), free_port()
+    failure = 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}'
+    with monitor.serving(scene.settings, port), monitor.serving(scene.settings, port):  # a port in use stops nothing
+        scene.signal()
+        for scene.hook.status, is_failing in ((503, True), (200, False)):
+            scene.after(0.1)
+            assert (failure in get(f"http://127.0.0.1:{port}/metrics").text) == is_failing
+        assert get(f"http://127.0.0.1:{port}/livez").status == 200
+        scene.now += 10 * MINUTE
+        assert get(f"http://127.0.0.1:{port}/livez").status == 503
+        assert "evidence_responder_lag_seconds 600.0" in get(f"http://127.0.0.1:{port}/metrics").text

@@ -124,7 +124,7 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
         assert "Updated " in get(address + "answers").text
         readouts.may_finish.clear()
         monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
-        until(lambda: len(readouts.calls) == 2, 30, "a refresh without a request")
+        until(lambda: get(address + "answers") and len(readouts.calls) == 2, 30, "a refresh")
         assert "computation 1." in get(address + "answers").text
         readouts.may_finish.set()
         until(lambda: "computation 1." not in get(address + "answers").text, 30, "the new page")
@@ -141,10 +141,20 @@ def test_only_an_outdated_page_reloads_itself(lake: Path, monkeypatch) -> None:
         assert reload_header(address + "answers") == "5"
 
 
-def test_readouts_stay_fresh_after_the_start_without_a_viewer(lake: Path, readouts: Readouts, monkeypatch) -> None:
-    monkeypatch.setattr("operations.serve.site.FRESH_S", 0.05)
-    with served(lake):
-        until(lambda: len(readouts.calls) > 1, 30, "a refresh")
+def test_new_data_refreshes_a_readout_without_a_viewer(tmp_path: Path, readouts: Readouts, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.FRESH_S", 0)
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.05)
+    lab, storage = Lab(), LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    writer = lab.writer(storage)
+    with served(tmp_path) as address:
+        for _ in range(5):
+            get(address)
+        assert len(readouts.calls) == 1
+        lab.publish("exposures", exposure("a", 0))
+        lab.read_all(writer)
+        lab.checkpoint(writer, close=False)
+        until(lambda: len(readouts.calls) == 2, 30, "a refresh")
 
 
 def test_a_page_outlasts_an_outage_but_not_damage(lake: Path, readouts: Readouts, monkeypatch) -> None:

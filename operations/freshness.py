@@ -1,0 +1,82 @@
+"""Decides when a readout is computed again in the background, for the pages and for the responder. Times are µs.
+
+A readout of eight days does not change in a minute. It is outdated when its flag file or its signals have changed, when
+its data has grown noticeably, and after an hour.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from contracts.durations import HOUR
+from contracts.flags import Contract
+from signals.store import SignalStore
+from sinks.committing.cached_files import drop_unlisted
+from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import Manifest
+from sinks.storage import open_storage
+
+GROWTH: Final = 0.1
+"""A tenth more data narrows an interval by 5%."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadoutInputs:
+    """What a flag's readout is computed from."""
+
+    at: int
+    state: Hashable
+    """Its flag file and signals, and the lake's deletions and gaps."""
+    records: Mapping[Hashable, int]
+    """How many there are of each sort, about."""
+
+    def outdate(self, used: "ReadoutInputs | None") -> bool:
+        """Return whether a readout of earlier inputs should be computed again."""
+        if used is None or self.state != used.state or self.at - used.at >= HOUR:
+            return True
+        return any(count > used.records.get(sort, 0) * (1 + GROWTH) for sort, count in self.records.items())
+
+
+class InputsReader:
+    """Follows a lake for a long-running process, and keeps that process's cache to the lake's current files."""
+
+    def __init__(self, lake: str) -> None:
+        self._lake = lake
+        self._storage = open_storage(lake)
+        self._signals = SignalStore(self._storage)
+
+    def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
+        """Return the inputs of each flag, from one snapshot of the manifests."""
+        manifests = newest_manifests(self._storage)
+        drop_unlisted(self._lake, manifests)
+        deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
+        gaps = sum(len(manifest.gaps) for manifest in manifests)
+        records = _count_records(manifests)
+        signals = self._read_signals()
+
+        inputs = {}
+        for contract in contracts:
+            flag = contract.flag_key
+            state = contract.version, contract.state_at(now), frozenset(signals[flag]), deleted_at, gaps
+            inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])
+        return inputs
+
+    def _read_signals(self) -> defaultdict[str, list[Hashable]]:
+        acknowledgements = {key: review.acknowledgement for key, review in self._signals.reviews().items()}
+        by_flag = defaultdict[str, list[Hashable]](list)
+        for signal in self._signals.known():
+            by_flag[signal.flag_key].append((signal.id, signal.ended, acknowledgements.get(signal.id)))
+        return by_flag
+
+
+def _count_records(manifests: Sequence[Manifest]) -> defaultdict[str | None, Counter[Hashable]]:
+    """Return by flag the offsets that each version of its file spans in each topic; under None, the lake's fates."""
+    counts = defaultdict[str | None, Counter[Hashable]](Counter)
+    for manifest in manifests:
+        for fate, count in manifest.totals.items():
+            counts[None][fate.partition(".")[0]] += count
+        for version, use in manifest.contracts.items():
+            for topic, (first, last) in use.offsets.items():
+                counts[use.flag_key][version, topic] += last - first + 1
+    return counts

@@ -1,0 +1,108 @@
+"""Checks that each live flag could be rolled back, so that an expired token is found before an incident. Times are µs.
+
+A check is the dry run of a rollback. It reads the flag, so it cannot show that the token may also change it.
+"""
+
+import logging
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from contracts.durations import DAY, MINUTE
+from contracts.flags import Contract, ContractBook
+from operations.respond.notifications import Notification, Notifier
+from operations.respond.rollback import (
+    DryRun,
+    FlagService,
+    FlagServiceUnavailable,
+    Rollback,
+    RollbackRefused,
+    roll_back,
+    rollback_target,
+)
+from signals.signal import Evidence, Signal
+
+log = logging.getLogger(__name__)
+
+_RETRY: Final = 5 * MINUTE
+_PAUSE_S: Final = 2  # between two flags, which leaves most of a service's rate limit to rollbacks
+
+
+@dataclass(slots=True)
+class AccessChecks:
+    """Checks each live flag at the start, when its file changes, and daily."""
+
+    service: FlagService
+    flags: Callable[[], ContractBook]
+    notifier: Notifier
+    pages_url: str
+    results: dict[str, bool] = field(default_factory=dict)
+    """By live flag: whether its last check has passed."""
+    _due_at: dict[str, int] = field(default_factory=dict)  # by version of a flag file
+    _notified_at: dict[str, int] = field(default_factory=dict)  # by problem; an expired token concerns all flags
+
+    def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
+        """Check flags until stopped."""
+        while not stop.wait(_PAUSE_S):
+            try:
+                self.step(clock())
+            except Exception:
+                log.exception("cannot check the access to a flag; retrying in 5 minutes")
+
+    def step(self, now: int) -> None:
+        """Check the flag that has been due for longest, if any."""
+        live = {contract.flag_key: contract for contract in self.flags() if _is_live(contract, now)}
+        self.results = {flag: has_passed for flag, has_passed in self.results.items() if flag in live}
+        contract = min(live.values(), key=self._due, default=None)
+        if contract is None or self._due(contract) > now:
+            return
+
+        self._due_at[contract.version] = now + _RETRY
+        try:
+            roll_back(self.service, _rehearsal(contract, now))
+        except DryRun as passed:
+            log.info("flag %s can be rolled back: users would get %s", contract.flag_key, passed.served)
+            self.results[contract.flag_key] = True
+            self._due_at[contract.version] = now + DAY
+        except (FlagServiceUnavailable, RollbackRefused) as error:
+            log.warning("flag %s cannot be rolled back: %s", contract.flag_key, error)
+            self.results[contract.flag_key] = False
+            if isinstance(error, RollbackRefused):
+                self._notify(contract.flag_key, str(error), now)
+
+    def _due(self, contract: Contract) -> int:
+        return self._due_at.get(contract.version, 0)
+
+    def _notify(self, flag_key: str, problem: str, now: int) -> None:
+        if now - self._notified_at.get(problem, 0) < DAY:
+            return
+        self._notified_at[problem] = now
+        lines = [f"A routine check has failed: {problem}.", "There is no incident, and the flag is unchanged."]
+        link = f"{self.pages_url.rstrip('/')}/docs/alerts.md#evidenceflagaccessfailing"
+        self.notifier.send(Notification(f"Rollbacks would fail: {flag_key}", lines, link, needs_action=True))
+
+
+def _is_live(contract: Contract, now: int) -> bool:
+    """Return whether the flag has rules, and users in its current state."""
+    has_users = not contract.states or contract.state_at(now) not in {None, "offline", "cleanup"}
+    return has_users and bool(contract.rollback_rules)
+
+
+def _rehearsal(contract: Contract, now: int) -> Rollback:
+    """Return the dry run for a signal about the flag's first candidate."""
+    target = rollback_target(contract)
+    candidates = (name for name in contract.variations if name not in {target, contract.control})
+    signal = Signal(
+        id="access-check",
+        flag_key=contract.flag_key,
+        experiment_key=contract.experiment_key,
+        rule="access check",
+        kind="severe_issue",
+        variation=next(candidates, None),
+        time=now + DAY,  # after the flag's last change, whatever the service's clock says
+        severity="severe",
+        summary="",
+        evidence=Evidence(since=now, until=now, numbers={}),
+    )
+    return Rollback(signal, target, apply=False, contract=contract)

@@ -1,0 +1,68 @@
+"""The responder's metrics for Prometheus. All values are read from its parts at each scrape."""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from contracts.durations import MINUTE
+from operations.respond.access import AccessChecks
+from operations.respond.next_steps import NextSteps
+from operations.respond.notifications import Notifier
+from operations.respond.responder import Responder
+from pipeline.telemetry.metrics import Definition
+from pipeline.telemetry.monitor import Sample
+
+PORT: Final = 6064
+"""Unless `EVIDENCE_WEB_PORT` is set."""
+
+RESPONDER_METRICS: Final[Mapping[str, Definition]] = {
+    "evidence_responder_lag_seconds": Definition("gauge", (), "Time since all signals were last read and handled."),
+    "evidence_responder_rollback_failure_timestamp_seconds": Definition(
+        "gauge", ("flag_key",), "When the flag service last failed or refused a rollback, or exposures continued."
+    ),
+    "evidence_responder_notification_failure_timestamp_seconds": Definition(
+        "gauge", ("channel",), "When a notification last failed, by the URL's number; 0 after a success."
+    ),
+    "evidence_responder_flag_access": Definition(
+        "gauge", ("flag_key",), "1 if the last dry run of a live flag has passed, otherwise 0."
+    ),
+    "evidence_responder_failing_readouts": Definition(
+        "gauge", (), "Flags whose last readout has failed; at least 1 while the lake is unreadable."
+    ),
+}
+
+_STUCK: Final = 5 * MINUTE
+
+
+@dataclass(frozen=True, slots=True)
+class ResponderHealth:
+    """Reads parts that run in other threads; so it copies each collection before it iterates."""
+
+    responder: Responder
+    notifier: Notifier
+    access: AccessChecks | None
+    next_steps: NextSteps | None
+    clock: Callable[[], int]
+    started_at: int
+
+    def samples(self) -> Iterator[Sample]:
+        yield "evidence_responder_lag_seconds", [], self._since(self.responder.succeeded_at) / 1e6
+        for flag, time in self.responder.failed_at.copy().items():
+            yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6
+        for channel, seconds in self.notifier.failed_at.copy().items():
+            yield "evidence_responder_notification_failure_timestamp_seconds", [str(channel)], seconds
+        if self.access is not None:
+            for flag, has_passed in self.access.results.copy().items():
+                yield "evidence_responder_flag_access", [flag], has_passed
+        if self.next_steps is not None:
+            yield "evidence_responder_failing_readouts", [], self.next_steps.failing
+
+    def why_not_live(self) -> list[str]:
+        """Return a reason only if a restart may help; it does not during an outage of Kafka."""
+        silence = self._since(self.responder.attempted_at)
+        if silence > _STUCK:
+            return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
+        return []
+
+    def _since(self, time: int) -> int:
+        return self.clock() - max(time, self.started_at)
