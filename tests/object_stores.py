@@ -1,7 +1,9 @@
-"""S3 servers for tests: moto in a thread of this process, and versitygw for the chaos tests."""
+"""S3 servers for tests: moto in a thread of this process, and MinIO and versitygw for the chaos tests."""
 
 import logging
+import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -9,7 +11,8 @@ import threading
 import urllib.request
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
@@ -20,7 +23,7 @@ from moto.server import ThreadedMotoServer
 from operations.demo.broker import free_port
 from tests.waiting import until
 
-__all__ = ["CREDENTIALS", "moto_server", "new_lake", "versity_gateway"]
+__all__ = ["CREDENTIALS", "minio_server", "moto_server", "new_lake", "versity_gateway"]
 
 CREDENTIALS: Final = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
 """The environment variables that a client needs, besides AWS_ENDPOINT_URL."""
@@ -61,6 +64,56 @@ def versity_gateway(root: Path) -> Iterator[str]:
     finally:
         process.terminate()
         process.wait()
+
+
+MINIO_MISSING: Final = "minio is missing; install conda-forge's package minio-server"
+_MINIO_KEY: Final = "in-the-tests-only"
+
+
+@dataclass(frozen=True)
+class Minio:
+    """A running MinIO with one bucket."""
+
+    process: subprocess.Popen[bytes]
+    endpoint: str
+    lake: str
+
+    @property
+    def environment(self) -> dict[str, str]:
+        keys = {"AWS_ACCESS_KEY_ID": _MINIO_KEY, "AWS_SECRET_ACCESS_KEY": _MINIO_KEY}
+        return CREDENTIALS | keys | {"AWS_ENDPOINT_URL": self.endpoint}
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Leave all requests unanswered during the block."""
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
+    def is_ready(self) -> bool:
+        with suppress(OSError), urllib.request.urlopen(f"{self.endpoint}/minio/health/cluster", timeout=5):  # noqa: S310
+            return True
+        return False
+
+
+@contextmanager
+def minio_server(root: Path) -> Iterator[Minio]:
+    """Run MinIO on a new directory, offline and with public metrics."""
+    program = shutil.which("minio") or sys.exit(MINIO_MISSING)
+    address, bucket = f"127.0.0.1:{free_port()}", f"evidence-{uuid.uuid4().hex[:12]}"
+    (root / bucket).mkdir(parents=True)
+    settings = {"MINIO_ROOT_USER": _MINIO_KEY, "MINIO_ROOT_PASSWORD": _MINIO_KEY, "MINIO_UPDATE": "off"}
+    settings |= {"MINIO_BROWSER": "off", "MINIO_PROMETHEUS_AUTH_TYPE": "public"}
+    command = [program, "server", "--quiet", "--address", address, str(root)]
+    with subprocess.Popen(command, env=os.environ | settings, stdout=subprocess.DEVNULL) as process:
+        try:
+            server = Minio(process, f"http://{address}", f"s3://{bucket}/lake")
+            until(server.is_ready, 90.0, "MinIO")
+            yield server
+        finally:
+            process.kill()
 
 
 def listens(port: int) -> bool:

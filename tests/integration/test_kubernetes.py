@@ -15,6 +15,7 @@ import yaml
 from cloudcoil.resources import get_model
 
 from operations.demo.broker import free_port
+from operations.respond.metrics import PORT as RESPONDER_PORT
 from pipeline.settings import Settings
 from sinks.storage import open_storage
 from tests.brokers import ApacheKafka
@@ -39,7 +40,8 @@ def kustomization(manifests: Path) -> dict[str, Any]:
 def resources(manifests: Path, kustomization: dict[str, Any]) -> dict[str, Any]:
     """Give the resources of the workers by kind."""
     files = [file for file in kustomization["resources"] if file not in {"serve.yaml", "respond.yaml"}]
-    return {each["kind"]: each for file in files for each in documents((manifests / file).read_text())}
+    found = [each for file in files for each in documents((manifests / file).read_text())]
+    return {each["kind"]: each for each in found if each["metadata"]["name"] != "evidence-respond"}
 
 
 def documents(text: str) -> Iterator[dict[str, Any]]:
@@ -64,9 +66,22 @@ def test_the_documented_command_makes_a_valid_resource_of_the_alerts(checkout: P
     made = subprocess.run(["sh", "-c", command], cwd=checkout, capture_output=True, text=True, check=True)  # noqa: S607
     (rules,) = documents(made.stdout)
     assert_valid(rules)
-    (monitor,) = documents((checkout / "deploy" / "kubernetes" / "monitoring.yaml").read_text())
+    monitor, _ = documents((checkout / "deploy" / "kubernetes" / "monitoring.yaml").read_text())
     assert rules["metadata"]["labels"] == monitor["metadata"]["labels"]  # by which Prometheus selects both
     assert rules["spec"] == yaml.safe_load((checkout / "monitoring" / "prometheus" / "alerts.yml").read_text())
+
+
+def test_the_responder_is_probed_and_scraped_as_its_alerts_expect(manifests: Path) -> None:
+    (deployment,) = documents((manifests / "respond.yaml").read_text())
+    _, monitor = documents((manifests / "monitoring.yaml").read_text())
+    assert_valid(deployment)
+    assert_valid(monitor)
+    pod = deployment["spec"]["template"]
+    (container,), (endpoint,) = pod["spec"]["containers"], monitor["spec"]["podMetricsEndpoints"]
+    assert monitor["spec"]["selector"]["matchLabels"] == pod["metadata"]["labels"]
+    assert container["ports"] == [{"name": endpoint["port"], "containerPort": RESPONDER_PORT}]
+    assert container["livenessProbe"]["httpGet"] == {"path": "/livez", "port": endpoint["port"]}
+    assert endpoint["relabelings"] == [{"targetLabel": "job", "replacement": "evidence-respond"}]
 
 
 def test_labels_and_names_match_between_the_manifests(resources: dict[str, Any], kustomization: dict[str, Any]) -> None:

@@ -28,14 +28,15 @@ _DIRECTORIES: Final = (
 def files_with(storage: Storage, pattern: str) -> list[str]:
     """Return the files that match the pattern anywhere, also in compressed columns."""
     names = storage.list(*_DIRECTORIES)
-    return [name for name in names if re.search(pattern.encode(), _plain(name, storage.read(name)))]
+    return [name for name in names if re.search(pattern.encode(), plain(name, storage.read(name)))]
 
 
-def _plain(name: str, data: bytes) -> bytes:
-    if not name.endswith((".parquet", ".arrow")):
+def plain(name: str, data: bytes) -> bytes:
+    is_parquet = data.startswith(b"PAR1") and data.endswith(b"PAR1")
+    if not (is_parquet or name.endswith(".arrow")):
         return data
-    table = pq.read_table(BytesIO(data)) if name.endswith(".parquet") else pa.ipc.open_file(data).read_all()
-    plain = pa.BufferOutputStream()
-    with pa.ipc.new_file(plain, table.schema) as file:
+    table = pq.read_table(BytesIO(data)) if is_parquet else pa.ipc.open_file(data).read_all()
+    buffer = pa.BufferOutputStream()
+    with pa.ipc.new_file(buffer, table.schema) as file:
         file.write_table(table)
-    return data + plain.getvalue().to_pybytes()
+    return data + buffer.getvalue().to_pybytes()
