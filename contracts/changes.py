@@ -79,6 +79,15 @@ def effect_of(path: Path) -> ChangeEffect:
     return _EFFECTS.get(path[:2], "additive")
 
 
+def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
+    """Return whether control and a candidate changed alike or not at all, so that the same difference is tested."""
+    names = {after.control or candidate, candidate}
+    if not names <= before.variations.keys() & after.variations.keys():
+        return False
+    first, *others = (before.variations[name].conflicts(after.variations[name]) for name in names)
+    return others == [first]
+
+
 def undecided(contracts: Iterable[Contract]) -> list[str]:
     """Return the versions of the flags that have several epochs: their numbers depend on which was used first."""
     return [

@@ -159,8 +159,8 @@ def _routes(contract: Contract) -> Iterator[Breach]:
             yield "route", here, "has no modelRoute; add it"
         elif missing:
             yield "route-complete", here, f"has no {' and no '.join(missing)}, so changes of it go unnoticed; add it"
-        for field in DIMENSIONS:
-            if len((getattr(route, field) or "").split()) > _WORDS_OF_A_NAME:
+        for value in route.parts.values():
+            if len(value.split()) > _WORDS_OF_A_NAME:
                 yield "prompt", here, "holds a sentence; keep prompts in the service, and name their version here"
 
 
@@ -178,9 +178,9 @@ def _comparison(contract: Contract) -> Iterator[Breach]:
     control = contract.variations[contract.control]
     for name in _tested(contract):
         route = contract.variations[name]
-        changed = [wire for field, wire in DIMENSIONS.items() if getattr(route, field) != getattr(control, field)]
+        changed = [DIMENSIONS.get(part, part) for part in route.differences(control)]
         if not changed and _is_named(route):
-            what = f"runs the same route as {contract.control}; change one of them"
+            what = f"runs the same route as {contract.control}; change one of them, or name what differs in settings"
             yield "one-change", ("flag", "variations", name), what
         if len(changed) > 1:
             differing = " and ".join(changed)

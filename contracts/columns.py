@@ -61,6 +61,7 @@ EVENT: Final = pa.schema(
         # where an event was read that was carried over from an earlier generation; null for all others
         pa.field("origin_generation", pa.int32()),
         pa.field("origin_partition", pa.int32()),
+        pa.field("settings", _CODE),  # exposures: a JSON object of texts
     ]
 )
 

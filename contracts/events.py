@@ -146,7 +146,7 @@ class _Event(BaseModel):
 
 
 class Exposure(_Event):
-    """A unit got a variation; the route is what really ran."""
+    """One request of a unit, as the user saw it; the route is what really ran."""
 
     model_config = ConfigDict(json_schema_extra={"anyOf": _ASSIGNED})
 
@@ -156,12 +156,13 @@ class Exposure(_Event):
     prompt_version: Name | None = Field(None, description="The prompt that ran; absent if it is not known.")
     retrieval_profile: Name | None = Field(None, description="The retrieval that ran; absent if it is not known.")
     fallback_used: bool = Field(description="Whether a fallback ran instead of the assigned route.")
-    failed: bool | None = Field(None, description="Whether the call failed and the user got no answer.")
-    cancelled: bool | None = Field(None, description="Whether the call was cancelled before any answer.")
+    failed: bool | None = Field(None, description="Whether the request failed and the user got no answer.")
+    cancelled: bool | None = Field(None, description="Whether the request was cancelled before any answer.")
     reason: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
         None, description="Why the flag chose this variation."
     )
     trace_id: Name | None = Field(None, description="The trace of the request, such as OpenTelemetry's 32 digits.")
+    settings: dict[Name, str] | None = Field(None, description="What else ran, such as the reasoning effort.")
 
 
 class Outcome(_Event):

@@ -82,6 +82,9 @@ class VariationRoute(_Block):
         (),
         description="Models that `modelRoute` stands for, such as `[gpt-4.1]`. Their answers are as planned.",
     )
+    settings: dict[Name, PlainValue] = Field(
+        {}, description="Anything else that runs, such as `{reasoningEffort: high}`. Exposures state it too."
+    )
 
 
 class Assignment(_Block):

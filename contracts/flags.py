@@ -32,6 +32,8 @@ from contracts.flag_files import (
 from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
 from contracts.models import pattern_of
+from contracts.route_settings import read_settings, step_models
+from contracts.wire_forms import as_text
 from contracts.yaml_lines import read_yaml
 
 DEFAULT_WINDOW: Final = DAY  # the metric window of a flag without metrics
@@ -54,6 +56,9 @@ DIMENSIONS: Final[Mapping[str, str]] = {
 }
 """The dimensions of a route, by their names here and on the wire."""
 
+REPORTED: Final = (*DIMENSIONS, "settings")
+"""The columns in which an exposure says what ran."""
+
 UNUSED_STATES: Final[frozenset[State | None]] = frozenset({None, "offline", "cleanup"})
 """Facts that begin in these states are marked `wrong_state`; None is before the first state."""
 
@@ -74,6 +79,28 @@ class Route:
     retrieval_profile: str | None = None
     models: tuple[str, ...] = field(default=(), compare=False)
     """The models that `model_route` stands for. Listing them does not make it another route."""
+    settings: Mapping[str, str] = field(default_factory=dict, hash=False)
+
+    @classmethod
+    def reported(cls, model: str | None, prompt: str | None, retrieval: str | None, settings: str | None) -> "Route":
+        """Return what an exposure ran, given its `REPORTED` columns."""
+        return cls(model, prompt, retrieval, settings=read_settings(settings))
+
+    @property
+    def parts(self) -> dict[str, str]:
+        """All that it names: `DIMENSIONS`, and settings such as `settings.tools`."""
+        dimensions = {name: getattr(self, name) for name in DIMENSIONS if getattr(self, name) is not None}
+        return dimensions | {f"settings.{name}": value for name, value in self.settings.items()}
+
+    def differences(self, other: "Route") -> list[str]:
+        """Return the `parts` that the two do not have in common."""
+        own, others = self.parts, other.parts
+        return [part for part in own | others if own.get(part) != others.get(part)]
+
+    def conflicts(self, other: "Route") -> dict[str, tuple[str, str]]:
+        """Return the `parts` that both name with different values, and these values."""
+        others = other.parts
+        return {part: (own, others[part]) for part, own in self.parts.items() if others.get(part, own) != own}
 
     @property
     def model_pattern(self) -> str | None:
@@ -86,14 +113,13 @@ class Route:
         pattern = self.model_pattern
         return pattern is None or re.fullmatch(pattern, model) is not None
 
-    def drift(self, model_route: str | None, prompt_version: str | None, retrieval_profile: str | None) -> list[str]:
-        """Return the `DIMENSIONS` in which a call differs from this route; None is what the call does not say."""
-        as_planned = {
-            "model_route": model_route is None or self.accepts_model(model_route),
-            "prompt_version": prompt_version is None or self.prompt_version in {None, prompt_version},
-            "retrieval_profile": retrieval_profile is None or self.retrieval_profile in {None, retrieval_profile},
-        }
-        return [dimension for dimension, matches in as_planned.items() if not matches]
+    def drift(
+        self, model: str | None, prompt: str | None, retrieval: str | None, settings: str | None = None
+    ) -> list[str]:
+        """Return the `parts` in which an exposure differs from this route; None is what it does not say."""
+        drifted = [*self.conflicts(Route.reported(None, prompt, retrieval, settings))]
+        models = filter(None, [model, *step_models(settings)])
+        return drifted if all(map(self.accepts_model, models)) else ["model_route", *drifted]
 
 
 @dataclass(frozen=True, slots=True)
@@ -346,7 +372,8 @@ def _enter(known: dict[str, Contract], key: str, contract: Contract, place: str)
 
 def _route(flag: Flag, value: VariationRoute | str | float) -> Route:
     if isinstance(value, VariationRoute):
-        return Route(value.model_route, value.prompt_version, value.retrieval_profile, value.models)
+        settings = {name: str(as_text(setting)) for name, setting in value.settings.items()}
+        return Route(value.model_route, value.prompt_version, value.retrieval_profile, value.models, settings)
     return Route(str(value)) if flag.type == "string" else Route()
 
 
@@ -360,6 +387,8 @@ def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
         return False
     if isinstance(serves, VariationRoute):
         route = {wire: getattr(serves, name) for name, wire in DIMENSIONS.items() if getattr(serves, name) is not None}
+        if serves.settings:
+            route["settings"] = serves.settings
         return isinstance(read, dict) and bool(route) and all(read.get(name) == text for name, text in route.items())
     return isinstance(read, bool) == isinstance(serves, bool) and read == serves
 

@@ -13,6 +13,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from pydantic_core import from_json
@@ -209,10 +210,10 @@ def _time(value: Json) -> Json:
 # ── Descriptions, of which parts may be ignored ───────────────────────────────────────────────────────────────────────
 
 
-def _attributes(value: Json, odd: list[OddField]) -> dict[str, str] | None:
+def _texts_by_name(field: str, value: Json, odd: list[OddField]) -> dict[str, str] | None:
     if not isinstance(value, dict):
         if value not in (None, "", []):  # PHP writes an empty object as a list
-            odd.append(OddField("attributes", "no object"))
+            odd.append(OddField(field, "no object"))
         return None
     kept = {}
     for name, each in value.items():
@@ -220,7 +221,7 @@ def _attributes(value: Json, odd: list[OddField]) -> dict[str, str] | None:
         if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH:
             kept[name] = text
         elif text is not None:
-            odd.append(OddField(f"attributes.{name}", "no text"))
+            odd.append(OddField(f"{field}.{name}", "no text"))
     return kept
 
 
@@ -266,7 +267,8 @@ _OWN_READERS: Final[Mapping[str, FieldReader]] = {
     "value": _whole(as_number),
     "severity": _whole(_severity),
     "timestamp": _whole(_time),
-    "attributes": _attributes,
+    "attributes": partial(_texts_by_name, "attributes"),
+    "settings": partial(_texts_by_name, "settings"),
     "segments": _segments,
     "cancelled": _cancelled,
     "reason": _up_to(_LONGEST_REASON, "reason"),

@@ -1,14 +1,18 @@
-"""What happened in one block of a run: its route, its responses, and how it ended."""
+"""What happened in one request: its route, its responses, and how it ended."""
 
+import re
 import time
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Final
 
 from evidence_client.assignments import Route
 from evidence_client.events import NOT_USED
 from evidence_client.prices import Prices, cost_of
 from evidence_client.reading import Reader
 from evidence_client.responses import Reply
+
+CACHE: Final = "cache"
+"""The model route of a cache hit."""
 
 
 @dataclass
@@ -26,7 +30,11 @@ class Call:
     fallback_used: bool = False
     readers: list[Reader] = field(default_factory=list)
     """Of all model calls, including helpers."""
+    steps: list[Reader] = field(default_factory=list)
+    """Those of them that are no helpers."""
     answer_reader: Reader | None = None
+    is_cached: bool = False
+    stated_settings: dict[str, str] = field(default_factory=dict)
     raised: type[BaseException] | None = None
     is_measured: bool = False
     has_exited: bool = False
@@ -43,6 +51,12 @@ class Call:
         self.names_model = True
         if self.failed or self.cancelled:
             self.answer_reader = None
+
+    def add_cache_hit(self, promised: Route) -> None:
+        self.report(replace(self.reported or promised, model_route=CACHE))
+        self.answer_reader = None
+        self.is_cached = True
+        self.is_measured = True
 
     def add_helper(self) -> Reader:
         self.is_measured = True
@@ -62,11 +76,12 @@ class Call:
 
         if self.answer_reader is None or not self.answer_reader.is_continued_by(response):
             self.answer_reader = self.add_helper()
+            self.steps.append(self.answer_reader)
         return self.answer_reader
 
     @property
     def fell_back(self) -> bool:
-        return self.fallback_used or (self.answer is not None and self.answer.fell_back)
+        return self.fallback_used or any(step.reply.fell_back for step in self.steps)
 
     @property
     def failed(self) -> bool:
@@ -76,11 +91,13 @@ class Call:
 
     @property
     def cancelled(self) -> bool:
-        """Whether it was interrupted before any output."""
+        """Whether it was interrupted before any output for the user."""
         if self.failed:
             return False
         if self.answer is None:
             return self.raised is not None and self.reported is None
+        if self.answer.calls_tool and self.raised is not None:
+            return True
         if self.answer.has_output or self.answer.is_complete:
             return False
         return self.raised is not None or self.answer.is_observed
@@ -98,26 +115,46 @@ class Call:
         if self.reported is None:
             return promised if self.raised else None
         if self.answer is not None and self.answer.usage.model and not self.names_model:
-            return replace(self.reported, model_route=self.answer.usage.model)
+            return replace(self.reported, model_route=self._stray_model(promised) or self.answer.usage.model)
         return self.reported
+
+    def settings(self, route: Route) -> dict[str, str]:
+        """Return the settings of the exposure: those that were stated, and the models that its route does not name."""
+        helpers = [reader for reader in self.readers if reader not in self.steps]
+        further = {"stepModels": [] if self.names_model else _models(self.steps), "helperModels": _models(helpers)}
+        settings = dict(self.stated_settings)
+        for name, models in further.items():
+            if others := sorted(set(models) - {route.model_route}):
+                settings[name] = ",".join(others)
+        return settings
+
+    def _stray_model(self, promised: Route) -> str | None:
+        """Return another model that answered a step, if the assigned one gave the answer and would hide it."""
+        models = _models(self.steps)
+        if len(set(models)) <= 1 or not _is_named(models[-1], promised.model_route):
+            return None
+        return next((model for model in models if not _is_named(model, promised.model_route)), None)
 
     def measure(self, prices: Prices | None) -> dict[str, float | None]:
         """Return the metrics of the call. A total is unknown if one of its parts is."""
         ended_at = time.perf_counter()
         first_token_at = None
         if self.answer is not None:
-            ended_at = self.answer.ended_at or ended_at
             first_token_at = self.answer.first_token_at
+            was_interrupted = self.raised is not None and (self.failed or self.cancelled)
+            if not was_interrupted:
+                ended_at = self.answer.ended_at or ended_at
 
         replies = [reader.reply for reader in self.readers]
         route = self.reported.model_route if self.reported else None
-        costs = [cost_of(reply, prices, route if reply is self.answer else None) for reply in replies]
+        costs = [cost_of(reader.reply, prices, route if reader in self.steps else None) for reader in self.readers]
         return {
             "latencyMs": self._milliseconds(ended_at),
             "timeToFirstTokenMs": self._milliseconds(first_token_at),
-            "inputTokens": _total([reply.usage.input_tokens for reply in replies]),
-            "outputTokens": _total([reply.usage.output_tokens for reply in replies]),
-            "estimatedCost": _total(costs),
+            "inputTokens": self._total([reply.usage.input_tokens for reply in replies]),
+            "outputTokens": self._total([reply.usage.output_tokens for reply in replies]),
+            "estimatedCost": self._total(costs),
+            "modelCalls": self._total([1 + len(reply.earlier_models) for reply in replies]),
             **self._endings(),
         }
 
@@ -131,6 +168,18 @@ class Call:
     def _milliseconds(self, until: float | None) -> float | None:
         return None if until is None else round((until - self.started) * 1000, 3)
 
+    def _total(self, parts: list[Any]) -> float | None:
+        is_known = (parts or self.is_cached) and None not in parts
+        return sum(parts) if is_known else None
 
-def _total(parts: list[Any]) -> float | None:
-    return sum(parts) if parts and None not in parts else None
+
+def _models(readers: list[Reader]) -> list[str]:
+    """Return the models that answered these calls, in order."""
+    replies = [reader.reply for reader in readers if not reader.reply.failed]
+    return [model for reply in replies for model in (*reply.earlier_models, reply.usage.model) if model]
+
+
+def _is_named(model: str, assigned: str | None) -> bool:
+    """Return whether a response names the assigned model, perhaps with a provider or a date."""
+    name = re.escape((assigned or "").rpartition("/")[2])
+    return re.fullmatch(rf"(.*/)?{name}([-@][0-9-]{{3,}})?", model) is not None

@@ -88,6 +88,22 @@ def trace(trace_id: object) -> Body:
     return {} if trace_id is None else {"traceId": _text(trace_id, "traceId")}
 
 
+def settings(given: object) -> tuple[dict[str, str], list[str]]:
+    """Return the settings that can be published, as texts, and what is wrong with the others. None is no value."""
+    if not isinstance(given, Mapping):
+        return {}, [f"settings should map names to texts, numbers and booleans, not be a {_kind(given)}"]
+    texts = {}
+    problems = []
+    for name, value in given.items():
+        if value is None:
+            continue
+        try:
+            texts[_text(name, "the name of a setting")] = _setting(value, f"the setting {name!r}")
+        except Invalid as problem:
+            problems.append(str(problem))
+    return texts, problems
+
+
 def outcome(assignment: Assignment | str, event: object, values: Body) -> Body:
     """Return the body of an outcome with the values that `usable` returned. Raises Invalid."""
     return _body(assignment, event) | values
@@ -195,6 +211,13 @@ def _text(value: object, field: str, most: int = NAME, *, least: int = 1) -> str
     if not least <= len(value) <= most:
         raise Invalid(f"{field} should have {least} to {most} characters, not {len(value)}")
     return str.__str__(value)
+
+
+def _setting(value: object, field: str) -> str:
+    """Return the text that the value has in a flag file: `true`, `0.2`, and `1` for 1.0."""
+    if hasattr(value, "__float__") and not isinstance(value, str):
+        return json.dumps(_number(value, field)).removesuffix(".0")
+    return _text(value, field, least=0)
 
 
 def _number(value: object, field: str) -> bool | int | float:

@@ -6,13 +6,13 @@ No method blocks or raises in the request path, whatever it gets.
 import hashlib
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from types import MappingProxyType
 from typing import Any, Final, SupportsFloat
 
 from evidence_client import events
-from evidence_client.assignments import Assignment, Route
+from evidence_client.assignments import DAY_S, Assignment, Route
 from evidence_client.calls import Call
 from evidence_client.events import Invalid, Kind, Metrics, TooLarge
 from evidence_client.guard import guarded
@@ -58,6 +58,7 @@ class Evidence:
         self._publisher = publisher
         self._exposure_event = exposure_event
         self._exposed: Recent[bytes, bool] = Recent(repeat_entries, repeat_s)
+        self._failed_traces: Recent[str, bool] = Recent(repeat_entries, DAY_S)
         self._new_id = new_id
         self._call_event = call_event
         self._prices = prices
@@ -65,7 +66,7 @@ class Evidence:
         self.now = clock
 
     def run(self, assignment: Assignment | None = None, *, trace_id: str | None = None, hedged: bool = False) -> Run:
-        """Return a run for one model call: `with evidence.run(assignment) as run:`, or `async with`.
+        """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
         With None the block still runs, but nothing is recorded. The exposure names the trace of the request:
         `trace_id`, or else that of the current OpenTelemetry span, if it is sampled. A `hedged` call is one of several
@@ -152,6 +153,7 @@ class Evidence:
             trace_id=call.trace_id,
             may_repeat=call.is_measured,
             event_id=event_id,
+            settings=call.settings(route),
         )
         if call.is_measured and assignment is not None:
             self.outcome(assignment, self._call_event, call.measure(self._prices), event_id=f"{event_id}.call")
@@ -168,6 +170,7 @@ class Evidence:
         cancelled: bool = False,
         may_repeat: bool = False,
         event_id: str | None = None,
+        settings: Mapping[str, str] | None = None,
     ) -> None:
         """Record the exposure of a run, unless it repeats a recent one. Raises Invalid."""
         if assignment is None:
@@ -176,9 +179,15 @@ class Evidence:
         body = events.exposure(
             assignment, self._exposure_event, route, fallback_used=fallback_used, failed=failed, cancelled=cancelled
         )
+        if settings:
+            body["settings"] = dict(settings)
         key = hashlib.blake2b(repr(body).encode(), digest_size=16).digest()
         body |= events.trace(trace_id)
         message = events.encode("exposure", body, event_id or self._new_id(), events.time_of(None, began_at))
+        if trace_id is not None:
+            if failed or cancelled:
+                self._failed_traces.put(trace_id, True)  # noqa: FBT003  # of a set
+            may_repeat |= bool(self._failed_traces.get(trace_id))  # without its retry, a request would count as failed
         if not may_repeat and not self._exposed.put_new(key, True):  # noqa: FBT003  # of a set
             self.skip("repeated", "")
         elif not self._publisher.publish(message):

@@ -10,7 +10,7 @@ Ending = Literal["finished", "refused", "filtered", "truncated", "failed"]
 Part = Literal["response", "first_chunk", "chunk"]
 
 _REASONS: Final[dict[Ending, str]] = {
-    "finished": "stop end_turn stop_sequence eos completed tool_call tool_calls tool_use function_call pause_turn",
+    "finished": "stop end_turn stop_sequence eos completed",
     "refused": "refusal",
     "filtered": "content_filter content_filtered guardrail_intervened safety recitation blocklist prohibited_content "
     "spii model_armor image_safety image_recitation image_prohibited_content",
@@ -19,6 +19,7 @@ _REASONS: Final[dict[Ending, str]] = {
     "malformed_model_output malformed_tool_use",
 }
 _ENDINGS: Final = {reason: ending for ending, reasons in _REASONS.items() for reason in reasons.split()}
+_TOOL_REASONS: Final = ("tool_call", "tool_calls", "tool_use", "function_call", "pause_turn")
 _STANDARD_TIERS: Final = (None, "auto", "standard", "on_demand", "unspecified", "traffic_type_unspecified")
 
 
@@ -77,6 +78,10 @@ class Reply:
     """Whether the service holds a stand-in for the stream."""
     is_complete: bool = False
     has_output: bool = False
+    calls_tool: bool = False
+    """Whether it asks for a tool, so that the user's answer is still to come."""
+    earlier_models: list[str | None] = field(default_factory=list)
+    """For a framework's result that covers several model calls: the model of each before the last."""
     failed: bool = False
     fell_back: bool = False
     first_token_at: float | None = None
@@ -91,7 +96,9 @@ class Reply:
         if name is None:
             return
         self.is_complete = True
-        ending = _ENDINGS.get(name.lower())
+        is_tool_call = name.lower() in _TOOL_REASONS
+        self.calls_tool |= is_tool_call
+        ending = "finished" if is_tool_call else _ENDINGS.get(name.lower())
         self.failed |= ending == "failed"
         if self.ending in (None, "finished"):  # a refusal is followed by a normal stop
             self.ending = ending or self.ending

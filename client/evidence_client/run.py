@@ -1,15 +1,16 @@
-"""`Run`, the block around one model call."""
+"""`Run`, the block around one request."""
 
 import inspect
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Mapping
 from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, SupportsFloat, TypeVar, cast, final
 
+from evidence_client import events
 from evidence_client.assignments import Assignment, Route
 from evidence_client.calls import Call
 from evidence_client.events import Metrics
@@ -30,12 +31,12 @@ _NO_MODEL: Final = (
 
 @final
 class Run:
-    """One model call for one assignment; created by `Evidence.run`. At the end of its block it records what really ran.
+    """One request of a user, with all its steps and retries. At the end of its block it records what really ran.
 
     | called in the block | it ends normally | it is cancelled | it raises an error |
     |---|---|---|---|
     | nothing | none, `not_executed` | the assigned route, `cancelled` | the assigned route, `failed` |
-    | `answered` or `executed` | what ran | what ran | what ran, `failed` |
+    | `answered`, `cached` or `executed` | what ran | what ran; `cancelled` after a tool call | what ran, `failed` |
     | `fell_back`, before or after those | the fallback | the fallback | the fallback, `failed` |
 
     Failed and cancelled calls are exposures: without them, a bad variation would lose its worst units and look better.
@@ -81,6 +82,24 @@ class Run:
     def used(self, response: Response, *, cost: SupportsFloat | None = None) -> Response:
         """Add the tokens and cost of a helper call, such as a classifier, without changing the route."""
         return self._measure(response, cost, None)
+
+    @guarded
+    def cached(self) -> None:
+        """Report that a cache answered. The run has its latency, and costs only what its helper calls cost.
+
+        The exposure's model is `cache`, which the variation must list among its `models`.
+        """
+        if self._is_open():
+            self._call.add_cache_hit(self.promised)
+
+    @guarded
+    def configured(self, settings: Mapping[str, str | SupportsFloat | None]) -> None:
+        """Report settings that ran, such as `{"reasoningEffort": "high"}`; further calls add to them."""
+        if self._is_open():
+            texts, problems = events.settings(settings)
+            self._call.stated_settings |= texts
+            for problem in problems:
+                self._evidence.skip("odd_value", problem)
 
     @guarded
     def executed(
@@ -151,7 +170,7 @@ class Run:
             overlapping, self._overlapping = self._overlapping, False
             call = self._call
         if overlapping:
-            self._evidence.skip("overlapping", "a run was entered while it was open; make one for each call")
+            self._evidence.skip("overlapping", "a run was entered while it was open; make one for each request")
             return
 
         call.raised = kind

@@ -7,6 +7,7 @@ from typing import Any, Final, assert_never
 
 from contracts.flags import Contract, Metric
 from contracts.records import unframed
+from contracts.route_settings import read_settings, step_models
 
 TableRow = dict[str, Any]
 """A row of a table of the lake, by column."""
@@ -42,13 +43,14 @@ class AuditedEvent:
     trace_id: str | None = None
     cancelled: bool | None = None
     checksum: int | None = None
+    settings: str | None = None
 
 
 _DECODED: Final = (
     *("flag_key", "unit_id", "kind", "topic", "offset", "event", "event_time", "variation"),
     *("model_route", "prompt_version", "retrieval_profile", "fallback_used", "failed"),
     *("guardrail", "severity", "confirmed", "contract_version"),
-    *("event_id", "checksum", "assignment_unit", "cancelled"),
+    *("event_id", "checksum", "assignment_unit", "cancelled", "trace_id", "settings"),
 )
 _decoded_cells: Final = attrgetter(*_DECODED)
 
@@ -58,7 +60,6 @@ def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contra
     return {
         **_decoded(event),
         "attributes": _kept_attributes(event, contract),
-        "trace_id": event.trace_id,
         "fact_variation": opener.variation,
         "window_start": opener.event_time,
         "mismatched": event.variation != opener.variation,
@@ -149,7 +150,11 @@ def _drifts(exposure: AuditedEvent, contract: Contract) -> bool:
     if exposure.fallback_used or exposure.failed or exposure.cancelled:
         return False
     route = contract.variations[exposure.variation]
-    if exposure.model_route is not None and not route.accepts_model(exposure.model_route):
+    if any(
+        model and not route.accepts_model(model) for model in (exposure.model_route, *step_models(exposure.settings))
+    ):
+        return True
+    if any(route.settings.get(name, value) != value for name, value in read_settings(exposure.settings).items()):
         return True
     prompts = {route.prompt_version, exposure.prompt_version} - {None}
     profiles = {route.retrieval_profile, exposure.retrieval_profile} - {None}

@@ -225,7 +225,7 @@ def _compare(
 def _differences(row: TableRow, right: TableRow) -> Iterator[str]:
     for name, expected in right.items():
         found = row[name]
-        if name == "trace_id" and found is None:  # earlier versions ignored the field
+        if name in {"trace_id", "settings"} and found is None:  # earlier versions ignored the field
             continue
         if row.get("checksum", 0) is None and found in (None, {}):  # formats 1 and 2 have fewer columns
             continue

@@ -9,8 +9,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flag_files import GuardrailRule, MetricRule
-from contracts.flags import DIMENSIONS, Contract
+from contracts.flags import DIMENSIONS, REPORTED, Contract, Route
 from contracts.lookalikes import most_alike
+from contracts.route_settings import step_models
 from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
@@ -86,12 +87,14 @@ def _answers(exposures: pa.Table, variation: str) -> Counter[str]:
 
 def _routes(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
     """Yield what ran in place of what the flag file names, the most frequent first."""
-    ran = zip(*(drifted[name].to_pylist() for name in ("variation", *DIMENSIONS)), strict=True)
+    ran = zip(*(drifted[name].to_pylist() for name in ("variation", *REPORTED)), strict=True)
     for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_SHOWN):
         planned = contract.variations[variation]
-        reported = dict(zip(DIMENSIONS, route, strict=True))
+        reported = Route.reported(*route).parts
+        reported["model_route"] = ", ".join(filter(None, [route[0], *step_models(route[-1])]))
         differing = [
-            f"{DIMENSIONS[name]} {reported[name]} in place of {getattr(planned, name) or ', '.join(planned.models)}"
+            f"{DIMENSIONS.get(name, name)} {reported[name]} in place of "
+            f"{planned.parts.get(name, ', '.join(planned.models))}"
             for name in planned.drift(*route)
         ]
         yield Detail(f"{variation}, {count:,} exposures: {', '.join(differing)}")

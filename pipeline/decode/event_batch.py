@@ -11,6 +11,7 @@ from itertools import chain, compress
 from operator import attrgetter
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -175,6 +176,7 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
             columns["failed"] = pa.array([struct.failed for struct in structs], pa.bool_())
             columns["cancelled"] = pa.array([struct.cancelled for struct in structs], pa.bool_())
             columns["trace_id"] = pa.array([struct.trace_id for struct in structs], pa.string())
+            columns["settings"] = _json_objects([struct.settings for struct in structs])
         case "outcome":
             columns["values"] = _metrics(structs, reader)
         case "guardrail":
@@ -237,6 +239,13 @@ def _maps(maps: Sequence[dict[str, str] | None]) -> pa.MapArray:
     keys = pa.array(list(chain.from_iterable(filled)), pa.string())
     items = pa.array(list(chain.from_iterable(map(dict.values, filled))), pa.string())
     return pa.MapArray.from_arrays(_ends(maps, filled), keys, items)
+
+
+def _json_objects(maps: Sequence[dict[str, str] | None]) -> pa.DictionaryArray:
+    if not any(maps):
+        return pa.nulls(len(maps), EVENT.field("settings").type)
+    encode = msgspec.json.Encoder(order="sorted").encode
+    return pa.array([encode(texts) if texts else None for texts in maps], pa.string()).dictionary_encode()
 
 
 def _lists(lists: Sequence[list[str] | None]) -> pa.ListArray:

@@ -13,12 +13,12 @@ import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
-from contracts.flags import DIMENSIONS, UNUSED_STATES, Contract, unit_kind
+from contracts.flags import DIMENSIONS, REPORTED, UNUSED_STATES, Contract, unit_kind
 from pipeline.join.metrics import OF_OUTCOMES, FactMetrics
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, offsets, table_of, times
 from sinks.formats.tables import FACTS
 
-_ROUTE: Final = ("assignment_unit", *DIMENSIONS)
+_ROUTE: Final = ("assignment_unit", *REPORTED)
 _OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
 OF_EVENTS: Final = sorted({"kind", *_OF_EXPOSURES, *OF_OUTCOMES})
 """The columns that facts need of their events."""
@@ -77,7 +77,7 @@ class Facts:
         self._count("fallback_contaminated", fact[fell_back])
 
         contract = self._contract.at(fact)
-        route = contract.paired(*(Coded.of(exposures[name]) for name in ("variation", *DIMENSIONS)))
+        route = contract.paired(*(Coded.of(exposures[name]) for name in ("variation", *REPORTED)))
         # A fallback runs another route on purpose, and a call without an answer may not know which one it was.
         self._count("route_drift", fact[route.where(_drifts) & ~fell_back & ~failed & ~cancelled])
 

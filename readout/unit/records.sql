@@ -2,14 +2,14 @@
 WITH found AS (
     SELECT
         'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
-        fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile,
+        fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile, settings,
         fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum, attributes
     FROM events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'open' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
-        model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum,
+        model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum,
         attributes
     FROM open_events
     WHERE unit_id = $unit
@@ -18,8 +18,8 @@ WITH found AS (
         'unjoined' AS fate, reason, topic, partition, "offset", event_time AS time, flag_key, variation,
         -- Of a published event; NULL if it is in an envelope.
         coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
-        TRY(json_extract_string(value, '$.traceId')) AS trace_id,
-        kind, "values", model_route, prompt_version, retrieval_profile, fallback_used, failed, guardrail, severity, confirmed,
+        coalesce(trace_id, TRY(json_extract_string(value, '$.traceId'))) AS trace_id,
+        kind, "values", model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed,
         event_id, checksum, attributes
     FROM unjoined
     WHERE unit_id = $unit

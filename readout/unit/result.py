@@ -39,6 +39,7 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     severity: str | None = None
     confirmed: bool | None = None
     trace_id: str | None = None
+    settings: str | None = None
 
     @property
     def place(self) -> str:

@@ -184,7 +184,9 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield record.flag_key if record.reason == "unknown_flag" else record.event
         yield REASONS.get(record.reason, record.reason)
     elif record.kind == "exposure":
-        yield ", ".join(filter(None, (record.model_route, record.prompt_version, record.retrieval_profile)))
+        yield ", ".join(
+            filter(None, (record.model_route, record.prompt_version, record.retrieval_profile, record.settings))
+        )
         yield "a fallback" if record.fallback_used else None
         yield "the call failed" if record.failed else None
     elif record.kind == "guardrail":

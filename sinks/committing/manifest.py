@@ -18,7 +18,7 @@ from sinks.storage import WAY_OUT, StoredFile
 LINGER: Final = 600_000_000
 """How long a retired file stays for running queries, in µs."""
 
-SCHEMA_VERSION: Final = 4
+SCHEMA_VERSION: Final = 5
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
 
 NO_TOPIC_ID: Final = "A" * 22

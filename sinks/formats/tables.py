@@ -75,6 +75,7 @@ EVENTS: Final = pa.schema(
         *_like_events("contract_version", "trace_id"),
         *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
+        *_like_events("settings"),
     ]
 )
 
@@ -89,6 +90,7 @@ UNJOINED: Final = pa.schema(
         *_like_events("values", *DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
         *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
+        *_like_events("trace_id", "settings"),
     ]
 )
 

@@ -294,8 +294,8 @@ def _rename_row(units: Collection[str], rename: Callable[[str], str], row: dict[
         row["event_id"] = rename(row["event_id"])
     if row.get("checksum") is not None:
         row["checksum"] = zlib.crc32(rename(str(row["checksum"])).encode()) - 2**31
-    if "trace_id" in row:
-        row["trace_id"] = None
+    if row.get("trace_id") is not None:  # the attempts of a request stay together
+        row["trace_id"] = rename(row["trace_id"])
     if "value" in row:  # the text of an unjoined record
         row["value"] = ""
     return row | {"unit_id": rename(row["unit_id"])}

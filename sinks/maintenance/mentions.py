@@ -111,6 +111,7 @@ class Mentions:
             "values": self._erase_numbers,
             "event_id": self.erase,
             "trace_id": self.erase,
+            "settings": self._erase_json,
             "key": lambda key: _as_text(key, self.erase_value),
             "headers": lambda headers: [
                 {"key": self.erase(header["key"]), "value": _as_text(header["value"], self.erase)} for header in headers

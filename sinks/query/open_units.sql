@@ -3,9 +3,15 @@
 -- A row is a unit of a flag with an open metric window: what is known so far of its earliest one, in the columns of a fact.
 -- The marks mean what they do in facts; variation_mismatch comes when the window closes.
 WITH models AS (
-    -- A row is a model name that exposures report. DuckDB compiles a pattern for each row, so each name is checked once.
-    SELECT reported.*, NOT regexp_full_match(reported.model_route, routes.model_pattern) AS is_other
-    FROM (SELECT DISTINCT contract_version, variation, model_route FROM {{ events }} WHERE kind = 'exposure') AS reported
+    -- A row is a model name and settings that exposures report. DuckDB compiles a pattern for each row, so each is checked once.
+    SELECT
+        reported.*,
+        list_bool_or([
+            NOT regexp_full_match(trim(model), routes.model_pattern)
+            FOR model IN list_prepend(reported.model_route, string_split(reported.settings ->> 'stepModels', ','))
+            IF trim(model) <> ''
+        ]) OR NOT json_contains(json_merge_patch(routes.settings, reported.settings), routes.settings) AS is_other
+    FROM (SELECT DISTINCT contract_version, variation, model_route, settings FROM {{ events }} WHERE kind = 'exposure') AS reported
     JOIN source.routes USING (contract_version, variation)
 ),
 judged AS (
@@ -24,9 +30,11 @@ judged AS (
             OR NOT list_contains(exposed.segments, rules.eligible_segment)
         ) AS is_excluded
     FROM {{ events }} AS exposed
-    LEFT JOIN models USING (contract_version, variation, model_route)
     LEFT JOIN source.contracts AS rules USING (contract_version)
     LEFT JOIN source.routes USING (contract_version, variation)
+    LEFT JOIN models
+        ON models.contract_version = exposed.contract_version AND models.variation = exposed.variation
+        AND models.model_route IS NOT DISTINCT FROM exposed.model_route AND models.settings IS NOT DISTINCT FROM exposed.settings
     WHERE exposed.kind = 'exposure'
 ),
 begun AS (

@@ -1,5 +1,6 @@
 """What manifests and contracts say, as rows of the tables that `views.sql` creates."""
 
+import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby, pairwise
@@ -70,6 +71,7 @@ def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) ->
         tables["source.contracts"].append(of | contract | {"epoch": epochs[each.version]})
         for name, route in each.variations.items():
             what = {dimension: getattr(route, dimension) for dimension in DIMENSIONS}
+            what["settings"] = json.dumps(route.settings)
             tables["source.routes"].append(of | what | {"variation": name, "model_pattern": route.model_pattern})
         entries = [(None, _BEGINNING), *each.states, (None, _END)] if each.states else []
         for (state, since), (_, until) in pairwise(entries):

@@ -48,7 +48,7 @@ CREATE TABLE source.contracts (
 -- A row is a variation of a version: what it runs; NULL accepts any.
 CREATE TABLE source.routes (
     contract_version VARCHAR, variation VARCHAR, model_route VARCHAR, prompt_version VARCHAR, retrieval_profile VARCHAR,
-    model_pattern VARCHAR
+    model_pattern VARCHAR, settings VARCHAR
 );
 
 -- A row is a state of a version's experiment, with its time.
@@ -82,7 +82,8 @@ WITH recorded AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
-    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation, checksum, attributes
+    topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation, checksum, attributes,
+    prompt_version, retrieval_profile, settings
 FROM recorded;
 
 -- A row is a valid event that belongs to no fact and repeats none of its window. Formats 1 and 2 did not decode these.
@@ -121,7 +122,7 @@ every_record AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
-    assignment_unit, trace_id, event_id,
+    assignment_unit, trace_id, event_id, settings,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
     window_start, dated_at,
     CASE

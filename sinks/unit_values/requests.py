@@ -57,7 +57,9 @@ def find_last_attempts(  # noqa: PLR0913 - columns
 
 def shares_of_requests(marked: Codes, requests: Codes) -> npt.NDArray[np.float64]:
     """Return the share of each unit's requests that have a mark, such as `failed`; NaN for a unit without requests."""
-    return np.divide(marked, requests, out=np.full(len(requests), np.nan), where=requests > 0)
+    shares = np.full(len(requests), np.nan)
+    np.divide(marked, requests, out=shares, where=requests > 0)
+    return shares
 
 
 def _rows_with_shared_trace(trace: Codes) -> Integers:

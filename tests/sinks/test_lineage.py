@@ -56,7 +56,7 @@ def test_a_writer_is_fenced_if_its_number_is_taken(storage: Storage) -> None:
 
 
 def test_a_writer_is_fenced_if_its_number_was_pruned(storage: Storage) -> None:
-    """A writer hung while others committed up to 40 and pruned up to 39. Number 11 is free, but must not be used."""
+    """A writer hung while others committed up to 50 and pruned up to 39. Number 11 is free, but must not be used."""
     lineage = committed(storage, 39, 40)
     with pytest.raises(Fenced, match="checkpoint 11 comes too late, another writer has committed 40"):
         lineage.commit(manifest(11, writer="b"))

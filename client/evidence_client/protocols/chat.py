@@ -27,6 +27,7 @@ def read_response(response: object, reply: Reply) -> None:
     for choice in get(response, "choices") or ():
         if get(get(choice, "message"), "refusal"):
             reply.ending = "refused"
+        reply.calls_tool |= bool(get(get(choice, "message"), "tool_calls"))
         reply.failed |= bool(get(choice, "error"))
         reply.finish(get(choice, "finish_reason"))
 
@@ -42,6 +43,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
         delta = get(choice, "delta")
         if not reply.has_output:  # the first chunks often have only a role
             reply.has_output = bool(get(choice, "text")) or any(get(delta, name) for name in _CONTENT)
+        reply.calls_tool |= bool(get(delta, "tool_calls"))
         if get(delta, "refusal"):
             reply.ending = "refused"
         if reason := get(choice, "finish_reason"):

@@ -38,7 +38,8 @@ def read_response(response: object, reply: Reply) -> None:
 
 def read_chunk(chunk: object, reply: Reply) -> None:
     reply.expects_end = True
-    if get(chunk, "contentBlockDelta") is not None:
+    if (block := get(chunk, "contentBlockDelta")) is not None:
         reply.has_output = True
+        reply.calls_tool |= get(get(block, "delta"), "toolUse") is not None
     elif (end := get(chunk, "messageStop") or get(chunk, "metadata")) is not None:
         read_response(end, reply)

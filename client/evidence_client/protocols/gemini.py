@@ -19,7 +19,9 @@ def classify(item: object) -> Part | None:
 def read_response(response: object, reply: Reply) -> None:
     reply.set_model(_get(response, "model_version"))
     for candidate in get(response, "candidates") or ():
-        reply.has_output |= bool(get(get(candidate, "content"), "parts"))
+        parts = get(get(candidate, "content"), "parts") or ()
+        reply.has_output |= bool(parts)
+        reply.calls_tool |= any(_get(part, "function_call") for part in parts)
         reply.finish(_get(candidate, "finish_reason"))
         if _get(_get(candidate, "grounding_metadata"), "web_search_queries"):  # their fees are not in the usage
             reply.bill.is_complete = False

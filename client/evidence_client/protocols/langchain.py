@@ -36,6 +36,7 @@ def read_response(response: object, reply: Reply) -> None:
     metadata = get(message, "response_metadata")
     if get(get(message, "additional_kwargs"), "refusal"):
         reply.ending = "refused"
+    reply.calls_tool |= bool(get(message, "tool_calls"))
     _read_metadata(metadata, reply)
 
     # The provider's own report is more detailed than LangChain's.
@@ -54,6 +55,10 @@ def read_chunk(chunk: object, reply: Reply) -> None:
     content = get(chunk, "content")
     if not reply.has_output:
         reply.has_output = bool(content or get(chunk, "tool_call_chunks"))
+    if get(chunk, "tool_call_chunks"):
+        reply.calls_tool = True
+    elif content:  # an agent's stream goes on to its answer
+        reply.calls_tool = False
     _read_metadata(get(chunk, "response_metadata"), reply)
     _read_blocks(content, reply)
     _add_usage(get(chunk, "usage_metadata"), reply)

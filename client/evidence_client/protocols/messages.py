@@ -51,6 +51,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
 
 def _read_block(block: object, reply: Reply) -> None:
     """Read a content block: one of the type `fallback` says that another model takes over."""
+    reply.calls_tool |= get(block, "type") == "tool_use"
     if get(block, "type") == "fallback":
         reply.fell_back = True
         reply.set_model(get(get(block, "to"), "model"))

@@ -14,6 +14,7 @@ def classify(item: object) -> Part | None:
 def read_response(response: object, reply: Reply) -> None:
     reply.set_model(get(response, "model"))
     reply.is_complete = True
+    reply.calls_tool |= bool(get(get(response, "message"), "tool_calls"))
     reply.finish(get(response, "done_reason"))
     reply.usage.input_tokens = count(response, "prompt_eval_count")
     reply.usage.output_tokens = count(response, "eval_count")
@@ -25,5 +26,6 @@ def read_chunk(chunk: object, reply: Reply) -> None:
         reply.set_model(get(chunk, "model"))
         message = get(chunk, "message") or chunk
         reply.has_output = any(get(message, name) for name in ("content", "response", "thinking", "tool_calls"))
+    reply.calls_tool |= bool(get(get(chunk, "message"), "tool_calls"))
     if get(chunk, "done"):
         read_response(chunk, reply)

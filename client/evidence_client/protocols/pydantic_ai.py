@@ -24,6 +24,7 @@ def read_response(response: object, reply: Reply) -> None:
         return
     last = responses[-1]
     reply.set_model(get(last, "model_name"))
+    reply.earlier_models = [get(message, "model_name") for message in responses[:-1]]
     reply.has_output |= bool(get(last, "parts"))
     attempts = [attempt for message in responses for attempt in get(message, "failed_attempts") or ()]
     reply.fell_back |= any(get(attempt, "kind") == "fallback" for attempt in attempts)
@@ -36,6 +37,7 @@ def read_response(response: object, reply: Reply) -> None:
         reply.ending = "refused"
     reply.is_complete = True
     reply.finish(get(last, "finish_reason"))
+    reply.calls_tool &= last is response  # an agent's result is its answer, also if that came as a tool call
 
     billed = [request for request in (*responses, *attempts) if get(request, "usage") is not None]
     if all(count(get(request, "usage"), "input_tokens") for request in billed):  # 0 if a provider reports nothing
@@ -46,6 +48,8 @@ def read_chunk(chunk: object, reply: Reply) -> None:
     event = get(chunk, "event_kind")
     if event in ("part_start", "part_delta"):
         reply.has_output = True
+    elif event in ("function_tool_call", "final_result"):
+        reply.calls_tool = event == "function_tool_call"
     elif event == "agent_run_result":
         read_response(get(chunk, "result"), reply)
 

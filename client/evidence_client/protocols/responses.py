@@ -8,6 +8,8 @@ from evidence_client.responses import Part, Reply
 
 BILLED_TOOLS: Final = ("code_interpreter_call", "file_search_call", "image_generation_call")
 """Their fees are not in the usage."""
+_OWN_TOOLS: Final = ("function_call", "custom_tool_call", "computer_call", "local_shell_call", "apply_patch_call")
+"""The service runs these, and then calls the model again."""
 _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
 
 
@@ -39,6 +41,8 @@ def read_chunk(chunk: object, reply: Reply) -> None:
         reply.has_output = True
         if event == "response.refusal.delta":
             reply.ending = "refused"
+    elif event == "response.output_item.added":
+        reply.calls_tool |= get(get(chunk, "item"), "type") in _OWN_TOOLS
     elif (response := get(chunk, "response")) is not None:
         read_response(response, reply)
     reply.is_complete |= event in _LAST_EVENTS
@@ -49,6 +53,7 @@ def _read_output(output: list[object] | tuple[()], reply: Reply) -> None:
     searches = 0
     for item in output:
         kind = get(item, "type")
+        reply.calls_tool |= kind in _OWN_TOOLS
         if kind == "message" and any(get(part, "type") == "refusal" for part in get(item, "content") or ()):
             reply.ending = "refused"
         elif kind == "web_search_call" and get(get(item, "action"), "type") in (None, "search"):

@@ -93,6 +93,7 @@ def test_an_exposure_becomes_a_row() -> None:
         "fallback_used": False,
         "failed": None,
         "trace_id": None,
+        "settings": None,
         "cancelled": None,
         "origin_generation": None,
         "origin_partition": None,

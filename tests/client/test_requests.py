@@ -1,0 +1,121 @@
+"""One run is one request, whatever happens inside it."""
+
+import asyncio
+import time
+from contextlib import suppress
+from decimal import Decimal
+
+import pytest
+
+from contracts.flags import load_contract
+from evidence_client import Evidence, MemoryPublisher, Route
+from tests.client.assignments import assigned
+
+ASSIGNMENT = assigned(promised=Route("gpt-4.1", "p1", "r1"))
+TOOL = [{"name": "order_status"}]
+
+
+def reply(model="gpt-4.1-2025-04-14", reason="stop", **message):
+    usage = {"prompt_tokens": 100, "completion_tokens": 20}
+    choice = {"finish_reason": reason, "message": message}
+    return {"id": "answer", "object": "chat.completion", "model": model, "usage": usage, "choices": [choice]}
+
+
+TOOL_CALLS = {
+    "chat": reply(reason="tool_calls"),
+    "forced tool": reply(tool_calls=TOOL),
+    "chat chunk": {"object": "chat.completion.chunk", "choices": [{"delta": {"tool_calls": TOOL}}]} | {"id": "step"},
+    "responses": {"object": "response", "status": "completed", "output": [{"type": "function_call"}]},
+    "messages": {"type": "message", "role": "assistant", "model": "m", "content": [], "stop_reason": "tool_use"},
+    "converse": {"output": {"message": {}}, "stopReason": "tool_use"},
+    "gemini": {
+        "modelVersion": "m",
+        "candidates": [{"finishReason": "STOP", "content": {"parts": [{"functionCall": TOOL[0]}]}}],
+    },
+    "ollama": {"model": "m", "done": True, "done_reason": "stop", "message": {"tool_calls": TOOL}},
+    "langchain": {"type": "ai", "response_metadata": {}, "tool_calls": TOOL},
+}
+
+
+@pytest.fixture
+def published():
+    return MemoryPublisher()
+
+
+@pytest.fixture
+def run(published):
+    return Evidence(published).run(ASSIGNMENT)
+
+
+@pytest.mark.parametrize("protocol", TOOL_CALLS)
+@pytest.mark.parametrize("was_answered", [False, True])
+def test_a_deadline_after_a_tool_call_cancels_the_request(run, published, protocol, was_answered):
+    with suppress(asyncio.CancelledError), run:
+        run.answered(TOOL_CALLS[protocol])
+        if was_answered:
+            run.answered(reply())
+        raise asyncio.CancelledError
+    assert published.exposures[0].get("cancelled", False) != was_answered
+
+
+@pytest.mark.parametrize("error", [ConnectionError, asyncio.CancelledError])
+def test_the_latency_of_a_failure_runs_until_the_failure(run, published, monkeypatch, error):
+    later = time.perf_counter() + 1_000
+    with suppress(error), run:
+        run.answered(reply(reason="tool_calls"))
+        monkeypatch.setattr(time, "perf_counter", lambda: later)
+        raise error
+    assert published.outcomes[0]["latencyMs"] > 900_000
+
+
+@pytest.mark.parametrize(
+    ("steps", "route", "others"),
+    [
+        ("gpt-4.1 gpt-4.1", "gpt-4.1", None),
+        ("gpt-4.1-mini gpt-4.1-2025-04-14", "gpt-4.1-mini", "gpt-4.1-2025-04-14"),
+        ("gpt-4.1 gpt-4.1-mini", "gpt-4.1-mini", "gpt-4.1"),
+        ("b a c", "c", "a,b"),
+    ],
+)
+def test_every_model_that_answered_a_step_is_reported(run, published, steps, route, others):
+    with run:
+        run.used(reply("router"))
+        for model in steps.split():
+            run.answered(reply(model))
+    [exposure] = published.exposures
+    assert (exposure["modelRoute"], exposure["settings"].get("stepModels")) == (route, others)
+    assert exposure["settings"]["helperModels"] == "router"
+    assert published.outcomes[0]["modelCalls"] == len(steps.split()) + 1
+
+
+def test_every_cache_hit_has_a_latency_and_costs_only_its_helpers(run, published):
+    for helpers in (0, 0, 1):
+        with run:
+            for _ in range(helpers):
+                run.used(reply("embedding"), cost=0.001)
+            run.cached()
+    assert [(each["modelRoute"], each["promptVersion"]) for each in published.exposures] == [("cache", "p1")] * 3
+    assert [(each["estimatedCost"], each["modelCalls"]) for each in published.outcomes] == [(0, 0), (0, 0), (0.001, 1)]
+    assert all("latencyMs" in each for each in published.outcomes)
+
+
+def test_settings_are_spelt_as_flag_files_spell_them_and_odd_ones_lose_no_exposure(run, published):
+    with run:
+        run.configured({"effort": "high", "temperature": Decimal("0.20"), "tools": [], "seed": None})
+        run.configured({"topP": 1.0, "search": True, "steps": 10})
+        run.configured("high")
+        run.answered(reply())
+    settings = "{effort: high, temperature: 0.2, topP: 1, search: true, steps: 10}"
+    contract = load_contract(f"flag: {{key: k, type: json, variations: {{a: {{settings: {settings}}}}}}}", "k.yaml")
+    assert published.exposures[0]["settings"] == contract.variations["a"].settings
+    assert published.counts().skipped == {"odd_value": 2}
+
+
+def test_the_retry_of_a_failed_attempt_is_no_repetition(published):
+    evidence = Evidence(published)
+    for trace, fails in [("a", False), ("b", True), ("b", False), ("c", False), ("d", True)]:
+        with suppress(ConnectionError), evidence.run(ASSIGNMENT, trace_id=trace) as run:
+            run.executed(model_route="gpt-4.1")
+            if fails:
+                raise ConnectionError
+    assert [exposure["traceId"] for exposure in published.exposures] == ["a", "b", "b", "d"]
