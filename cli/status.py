@@ -135,6 +135,8 @@ def _relayed(status: Status) -> str:
     lines = [f"{source.waiting:,} waiting in {safe(source.topic)}" for source in status.sources]
     if status.relay_dead_letters:
         lines.append(f"dead letters: {status.relay_dead_letters:,}; after a fix: evidence relay --retry")
+    if status.relay_unknown:
+        lines.append(f"unknown: {safe(status.relay_unknown)}")
     return "\n".join(lines)
 
 

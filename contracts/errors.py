@@ -98,6 +98,14 @@ class TlsFailure(KafkaUnavailable):
         )
 
 
+class NotPermitted(KafkaError):
+    """The cluster's authorizer refuses a request."""
+
+
+class GroupNotPermitted(NotPermitted, KafkaUnavailable):
+    """The user may not describe a consumer group. Commands exit as if Kafka were unreachable."""
+
+
 class OffsetsLost(KafkaError):
     """The next offsets to read are no longer in the topic."""
 

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
-from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, SettingsError
+from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.figures import duration
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
@@ -16,7 +16,12 @@ from contracts.text import safe
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
-from pipeline.read.relay_progress import SourceProgress, count_relay_dead_letters, read_relay_progress
+from pipeline.read.relay_progress import (
+    SourceProgress,
+    check_sources_visible,
+    count_relay_dead_letters,
+    read_relay_progress,
+)
 from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.settings import Settings
 from pipeline.telemetry.health import overdue_after
@@ -119,6 +124,8 @@ class Status:
     """How far `evidence relay` has read each of its topics."""
     relay_dead_letters: int = 0
     """Those that wait for `evidence relay --retry`."""
+    relay_unknown: str = ""
+    """The missing permission by which the state of relays is not known in full."""
 
     @property
     def fine(self) -> bool:
@@ -134,13 +141,17 @@ def look(settings: Settings, now: int) -> Status:
     names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
     unreachable, topics = list[Blocker](), dict[str, TopicOffsets]()
     relayed: Sequence[SourceProgress] = ()
-    relay_dead_letters = 0
+    relay_dead_letters, relay_unknown = 0, ""
     try:
         client = await_brokers(settings.librdkafka(), TIMEOUT_S)
         topics = offsets_of(client, names)
-        if progress := read_relay_progress(client, settings, now):
-            relayed = progress.sources
-            relay_dead_letters = count_relay_dead_letters(client, settings)
+        try:
+            progress = read_relay_progress(client, settings, now)
+            relayed = progress.sources if progress else ()
+            check_sources_visible(client, settings, progress)
+            relay_dead_letters = count_relay_dead_letters(client, settings) if progress else 0
+        except NotPermitted as error:
+            relay_unknown = str(error)
     except KafkaUnavailable as error:
         text, _, fix = str(error).partition("; ")
         unreachable, names = [Blocker(f"{text[0].upper()}{text[1:]}.", fix)], []
@@ -186,6 +197,7 @@ def look(settings: Settings, now: int) -> Status:
         rules=_rule_progress(storage, flags.contracts),
         sources=relayed,
         relay_dead_letters=relay_dead_letters,
+        relay_unknown=relay_unknown,
     )
 
 

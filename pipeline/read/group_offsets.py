@@ -5,14 +5,16 @@ a group's coordinator is loading.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 from aiokafka import errors
 from aiokafka.admin import AIOKafkaAdminClient
+from aiokafka.coordinator.protocol import ConsumerProtocolMemberMetadata
 from aiokafka.protocol.commit import OffsetFetchRequest
 
-from contracts.errors import KafkaUnavailable
+from contracts.errors import GroupNotPermitted, KafkaUnavailable
 from pipeline.read.connection import connection, tls_failure
 from pipeline.settings import Settings
 
@@ -20,6 +22,9 @@ TIMEOUT_S: Final = 30.0
 """For each group. Its coordinator may have to load first, which takes seconds on a cluster that has just started."""
 
 _PAUSE_S: Final = 0.2
+
+_T = TypeVar("_T")
+_Question = Callable[[AIOKafkaAdminClient, str], Awaitable[_T]]
 
 
 class Commit(NamedTuple):
@@ -45,41 +50,57 @@ def offsets_of_groups(
     cannot answer.
     """
     asked = None if partitions is None else [(topic, [*range(count)]) for topic, count in partitions.items()]
-    return asyncio.run(_read(settings, [*groups], asked))
+    return asyncio.run(_ask_each(settings, [*groups], partial(_ask, asked=asked)))
 
 
-async def _read(
-    settings: Settings, groups: list[str], asked: list[tuple[str, list[int]]] | None
-) -> dict[str, list[Commit]]:
+def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
+    """Return the topics of a group's members; None if there is no such group. Otherwise like `offsets_of_groups`.
+
+    Unlike its offsets, these include topics that this user may not describe.
+    """
+    return asyncio.run(_ask_each(settings, [group], _ask_topics))[group]
+
+
+async def _ask_each(settings: Settings, groups: list[str], ask: _Question[_T]) -> dict[str, _T]:
     client = AIOKafkaAdminClient(**connection(settings))
-    commits: dict[str, list[Commit]] = {}
+    answers: dict[str, _T] = {}
     try:
         await client.start()
         for group in groups:
             async with asyncio.timeout(TIMEOUT_S):
-                commits[group] = await _ask_until_ready(client, group, asked)
+                answers[group] = await _ask_until_ready(client, group, ask)
+    except errors.GroupAuthorizationFailedError:
+        problem = f"cannot read the offsets of group {groups[len(answers)]}"
+        raise GroupNotPermitted(f"{problem}: Kafka refuses access; give this user Describe on the group") from None
     except (errors.KafkaError, OSError) as error:
         raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
-            f"cannot read the offsets of group {groups[len(commits)]}: {str(error) or 'timed out'}; "
-            "see whether the brokers are up, and whether they allow to describe the group"
+            f"cannot read the offsets of group {groups[len(answers)]}: {str(error) or 'timed out'}; "
+            "see whether the brokers are up"
         ) from None
     finally:
         await client.close()
-    return commits
+    return answers
 
 
-async def _ask_until_ready(
-    client: AIOKafkaAdminClient, group: str, asked: list[tuple[str, list[int]]] | None
-) -> list[Commit]:
+async def _ask_until_ready(client: AIOKafkaAdminClient, group: str, ask: _Question[_T]) -> _T:
     while True:
         try:
-            return await _ask(client, group, asked)
-        except errors.GroupIdNotFound:
-            return []
+            return await ask(client, group)
         except errors.KafkaError as error:
             if not error.retriable:
                 raise
         await asyncio.sleep(_PAUSE_S)
+
+
+async def _ask_topics(client: AIOKafkaAdminClient, group: str) -> set[str] | None:
+    [answer] = await client.describe_consumer_groups([group])
+    code, _, state, _, _, members, *_ = answer.groups[0]
+    if state == "Dead" or code == errors.GroupIdNotFound.errno:
+        return None
+    if code:
+        raise errors.for_code(code)
+    subscriptions = (ConsumerProtocolMemberMetadata.decode(metadata) for *_, metadata, _ in members if metadata)
+    return {topic for each in subscriptions for topic in each.subscription}
 
 
 async def _ask(client: AIOKafkaAdminClient, group: str, asked: list[tuple[str, list[int]]] | None) -> list[Commit]:
@@ -87,7 +108,10 @@ async def _ask(client: AIOKafkaAdminClient, group: str, asked: list[tuple[str, l
     coordinator = await client.find_coordinator(group)
     answer = await client._send_request(OffsetFetchRequest(group, asked), coordinator)  # noqa: SLF001
     rows = [(topic, *row) for topic, partitions in answer.topics for row in partitions]
-    if code := answer.error_code or next((row[-1] for row in rows if row[-1]), 0):
+    code = answer.error_code or next((row[-1] for row in rows if row[-1]), 0)
+    if code == errors.GroupIdNotFound.errno:
+        return []
+    if code:
         raise errors.for_code(code)
     return [
         Commit(topic, partition, offset, (metadata or "").rstrip("\0"))  # confluent-kafka commits a C string's end too

@@ -4,6 +4,7 @@ Relays commit a `RelayMark` as the metadata of each offset in their consumer gro
 topic, events after its mark may still come, so no window closes beyond it. That holds for a stopped relay too.
 """
 
+import logging
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -14,11 +15,15 @@ from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import MINUTE
-from contracts.errors import KafkaError
+from contracts.errors import KafkaError, NotPermitted
 from contracts.records import TopicOffsets
-from pipeline.read.group_offsets import committed_offsets
-from pipeline.read.topics import await_brokers, is_visible, offsets_of
+from pipeline.read.group_offsets import committed_offsets, subscribed_topics
+from pipeline.read.topics import await_brokers, offsets_of, topic_exists
 from pipeline.settings import Settings
+
+log = logging.getLogger(__name__)
+
+_PERMISSIONS_INTERVAL: Final = MINUTE
 
 BEHIND: Final = 2 * MINUTE
 """The lag from which a relay counts as behind. One that runs commits every few seconds."""
@@ -105,6 +110,8 @@ class RelayWatch:
         self._clock = clock
         self._client: AdminClient | None = await_brokers(settings.librdkafka())
         self.progress: RelayProgress | None = None
+        self._checked_at = 0
+        self._refusal = ""
         self.refresh()
 
     def refresh(self) -> RelayProgress | None:
@@ -114,6 +121,14 @@ class RelayWatch:
                 self._client = await_brokers(self._settings.librdkafka())
             self._client.poll(0)  # renews the token of OAUTHBEARER
             self.progress = read_relay_progress(self._client, self._settings, self._clock())
+            if self._clock() - self._checked_at >= _PERMISSIONS_INTERVAL:
+                self._checked_at = self._clock()
+                check_sources_visible(self._client, self._settings, self.progress)
+                self._refusal = ""
+        except NotPermitted as error:
+            if str(error) != self._refusal:
+                log.warning("if you run a relay, windows cannot follow its progress: %s", error)
+            self._refusal = str(error)
         except KafkaError:
             self._client = None  # connect anew, since the brokers may have restarted
         return self.progress
@@ -137,8 +152,8 @@ def relay_dead_letter_topic(settings: Settings) -> str:
 
 
 def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> RelayProgress | None:
-    """Return the progress; None if no relay has run, or this user may not see its topic. Raises KafkaError."""
-    if not is_visible(client, relay_dead_letter_topic(settings)):  # each relay creates it before it reads
+    """Return the progress; None if no relay has run. Raises NotPermitted, or another KafkaError."""
+    if not topic_exists(client, relay_dead_letter_topic(settings)):  # each relay creates it before it reads
         return None
 
     commits = [commit for commit in committed_offsets(settings, relay_group(settings)) if commit.metadata]
@@ -157,6 +172,19 @@ def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> Re
         trouble = max(mark.trouble for mark in marks)
         sources.append(SourceProgress(name, waiting, min(mark.through for mark in marks), trouble))
     return RelayProgress(tuple(sources), offsets_of(client, settings.topics)) if sources else None
+
+
+def check_sources_visible(client: AdminClient, settings: Settings, progress: RelayProgress | None) -> None:
+    """Raise NotPermitted if this user may not describe a source topic. Kafka omits its offsets without an error."""
+    if not topic_exists(client, relay_dead_letter_topic(settings)):
+        return
+    group = relay_group(settings)
+    topics = subscribed_topics(settings, group)
+    for topic in topics or ():
+        topic_exists(client, topic)
+    is_stopped = topics == set()
+    if is_stopped and progress is None and not committed_offsets(settings, group):
+        raise NotPermitted(f"the group {group} shows no offsets; give this user Describe on its source topics")
 
 
 def count_relay_dead_letters(client: AdminClient, settings: Settings) -> int:

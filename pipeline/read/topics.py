@@ -16,7 +16,7 @@ from confluent_kafka import KafkaError as Code
 from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic, OffsetSpec, ResourceType
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TlsFailure, TopicsUnfit
+from contracts.errors import KafkaError, KafkaUnavailable, NotPermitted, SettingsError, TlsFailure, TopicsUnfit
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from pipeline.read.topic_checks import (
@@ -205,14 +205,9 @@ def offsets_of(client: AdminClient, names: Collection[str]) -> dict[str, TopicOf
     return _retried(lambda: _read_states(client, names))
 
 
-def is_visible(client: AdminClient, name: str) -> bool:
-    """Return whether a topic exists and this user may describe it. Raises KafkaUnavailable if no broker answers."""
-    try:
-        return bool(_retried(lambda: _describe(client, [name])))
-    except KafkaUnavailable:
-        raise
-    except KafkaError:
-        return False
+def topic_exists(client: AdminClient, name: str) -> bool:
+    """Raise KafkaUnavailable if no broker answers, and NotPermitted if this user may not know."""
+    return bool(_retried(lambda: _describe(client, [name])))
 
 
 def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
@@ -338,6 +333,8 @@ def _answer(future: Future[Any], what: str, forgiven: int | None = None) -> Any:
         fault, code = error.args[0], error.args[0].code()
         if code == forgiven:
             return None
+        if code == Code.TOPIC_AUTHORIZATION_FAILED:
+            raise NotPermitted(f"cannot {what}: {fault.str()}; {_REMEDIES[KafkaError]}") from None
         kind = _ClusterNotReady if code in _TEMPORARY else KafkaUnavailable if code in _NO_ANSWER else KafkaError
         raise kind(f"cannot {what}: {fault.str()}; {_REMEDIES[kind]}") from None
 

@@ -142,6 +142,7 @@ def test_the_shipped_deployment_rolls_back_planted_harm_once_through_restarts_an
     with product.serving(RATE):
         scene.run_to(0.2)
         scene.until(lambda: scene.cached_with(FORGOTTEN), "the first checkpoints")
+        product.falling_back = "falling"
         forgotten = scene.deployment.evidence("forget", FORGOTTEN)
         assert forgotten.returncode == 0, forgotten.stdout + forgotten.stderr
         scene.run_to(0.35)
@@ -149,17 +150,15 @@ def test_the_shipped_deployment_rolls_back_planted_harm_once_through_restarts_an
         before_outage = set(scene.logs())
         with minio.paused():
             product.confirm_unsafe_answer("unsafe")
-            scene.until(lambda: scene.rollbacks() == ["unsafe"], "a rollback without the lake")
+            scene.until(lambda: "unsafe" in scene.rollbacks(), "a rollback without the lake")
             scene.run_to(0.42)
-        product.falling_back = "falling"
-        scene.until(lambda: any(name.endswith(".closed") for name in storage.list("responses")), "its record")
+        scene.until(lambda: count_closed(storage) == len(scene.rollbacks()) == 2, "both rollbacks and their records")
         scene.until(lambda: SignalStore(storage).all("unsafe"), "its signal in the lake")
         planted = {line for line in scene.logs() if minio.lake in line and "damaged" not in line} - before_outage
 
         for step, name in enumerate(["respond", "worker1", "relay", "serve", "worker2"]):
             scene.run_to(0.43 + step / 10)
             scene.restart(name, signal.SIGKILL if name in {"worker1", "serve"} else signal.SIGTERM)
-        scene.until(lambda: "falling" in scene.rollbacks(), "the second rollback")
         for work in ("closed through", "files became"):
             scene.until(lambda work=work: any(work in line for line in scene.logs()), work)
         scene.run_to(1)
@@ -171,6 +170,10 @@ def test_the_shipped_deployment_rolls_back_planted_harm_once_through_restarts_an
     assert [line for line in scene.logs() if TROUBLE.search(line) and line not in planted] == []
     assert_rolled_back_once(scene, storage, ["falling", "unsafe"])
     assert_complete(scene, storage)
+
+
+def count_closed(storage):
+    return sum(name.endswith(".closed") for name in storage.list("responses"))
 
 
 def assert_rolled_back_once(scene, storage, harmed):
