@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from contracts.flags import Contract
+from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.rows import AuditedEvent, TableRow, fact_row, joined_row, unjoined_row
 from sinks.committing import manifest
 
@@ -48,8 +49,8 @@ class Rows:
     """Rows of the tables facts, events and unjoined, in no order."""
 
     facts: list[TableRow] = field(default_factory=list)
-    events: list[TableRow] = field(default_factory=list)
-    unjoined: list[TableRow] = field(default_factory=list)
+    events: RowList = field(default_factory=list)
+    unjoined: RowList = field(default_factory=list)
 
 
 @dataclass(slots=True, eq=False)
@@ -143,7 +144,7 @@ class Unit:
 
     def __init__(self, contracts: Mapping[str, Contract], partition: int) -> None:
         """Begin without events; `contracts` by version."""
-        self.rows = Rows()  # what was decided so far
+        self.rows = Rows([], PackedRows(), PackedRows())  # what was decided so far
         self.waiting: list[AuditedEvent] = []
         self.next_end = _NEVER  # no open window ends before
         self._contracts = contracts
@@ -276,9 +277,8 @@ class Unit:
         opener = next(event for event in counted if event.kind == "exposure")
         fact = fact_row(counted, self._contracts[opener.contract_version], crosses=crosses)
         self.rows.facts.append(fact | {"partition": self._partition, "checkpoint": close.checkpoint})
-        self.rows.events += [
-            joined_row(event, opener, self._partition, self._contracts[event.contract_version]) for event in counted
-        ]
+        for event in counted:
+            self.rows.events.append(joined_row(event, opener, self._partition, self._contracts[event.contract_version]))
 
     def _unjoin(self, reason: str, event: AuditedEvent) -> None:
         self.rows.unjoined.append(unjoined_row(event, reason, self._partition))

@@ -15,7 +15,7 @@ from sinks.query.session import limit_memory
 from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.storage.temporary import process_directory
 
-_MEGABYTES: Final = 1_000  # of DuckDB, which sorts and joins larger tables on disk
+_MEGABYTES: Final = 500  # of DuckDB, which sorts and joins larger tables on disk
 _ROWS_AT_ONCE: Final = 2_048
 
 

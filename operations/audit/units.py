@@ -3,10 +3,11 @@
 import math
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import groupby, pairwise
 from operator import itemgetter
+from sys import intern
 from typing import Any, Final
 
 import pyarrow as pa
@@ -15,16 +16,21 @@ from contracts.fates import MARKS
 from contracts.flags import Contract
 from contracts.times import format_time
 from operations.audit.join import FlagClose, Start, closes_of, join
+from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import Report
 from operations.audit.rows import AuditedEvent, TableRow
 from operations.audit.scratch import Scratch
 from sinks.committing.manifest import Close, Horizon, Manifest
 
-_PLACE: Final = itemgetter("topic", "offset")
-_KEYS: Final = {
+
+def _position(row: TableRow) -> tuple[str, int]:
+    return intern(row["topic"]), row["offset"]
+
+
+_KEYS: Final[Mapping[str, Callable[[TableRow], tuple[Any, ...]]]] = {
     "facts": itemgetter("flag_key", "unit_id", "variation", "window_start"),
-    "events": _PLACE,
-    "unjoined": _PLACE,
+    "events": _position,
+    "unjoined": _position,
 }
 """The tables that are compared, and what no two rows of each share."""
 
@@ -56,7 +62,7 @@ class PastCloses:
         """Return the number of the first close that had read the offset; that of all closes if none has."""
         return bisect_right(self._next_offsets[topic], offset)
 
-    def kept(self, flag_key: str, table: str, rows: Iterable[TableRow]) -> Iterable[TableRow]:
+    def kept(self, flag_key: str, table: str, rows: RowList) -> RowList:
         """Return the rows of a unit in a table without facts that were deleted because of their age."""
         horizon = self._manifest.horizons.get(flag_key)
         since = horizon.facts_since if horizon else 0
@@ -109,17 +115,18 @@ def compare_units(
         has_grown = len({close.reach for close in closes if close.reach}) > 1
         for _, found in units:
             named = {
-                _PLACE(row): row["contract_version"]
+                _position(row): intern(row["contract_version"])
                 for table in ("events", "unjoined", "segments")
                 for row in found[table]
             }
             if found["removed_units"] or any(offset < starts.get(topic, 0) for topic, offset in named):
                 report.count("facts", "units left out")
                 continue
-            joined, still_open = join(history.arrivals(found["records"], named), closes, history.contracts, partition)
+            joined, still_open = join(
+                history.arrivals(found.pop("records"), named), closes, history.contracts, partition
+            )
             if has_grown:  # a close may have deleted a window that only the longer reach finds
-                for row in (*joined.unjoined, *found["unjoined"]):
-                    row["reason"] = {"no_exposure": "outside_window"}.get(row["reason"], row["reason"])
+                joined.unjoined, found["unjoined"] = map(_as_outside_window, (joined.unjoined, found["unjoined"]))
             _allow_former_drift(joined.facts, joined.events, found["facts"], history.contracts)
             _allow_former_order(joined.facts, joined.events, found["facts"], history.contracts)
             for table in _KEYS:
@@ -133,11 +140,18 @@ def compare_units(
                     report.wrong("open", "missing", f"{event.topic} [{partition}] offset {event.offset}")
 
 
-def _units(rows: Scratch) -> Iterator[tuple[str, Mapping[str, Sequence[Any]]]]:
+def _as_outside_window(unjoined: RowList) -> PackedRows:
+    rows = PackedRows()
+    for row in unjoined:
+        rows.append(row | {"reason": "outside_window"} if row["reason"] == "no_exposure" else row)
+    return rows
+
+
+def _units(rows: Scratch) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the flag key of each unit with its rows by table; those of `records` are events."""
     streams = [_by_unit(rows, table) for table in _QUERIES]
     for (flag_key, _), found in groupby(merge(*streams, key=itemgetter(0)), key=itemgetter(0)):
-        tables: dict[str, list[Any]] = {table: [] for table in _QUERIES}
+        tables: dict[str, Any] = {table: [] if table in {"records", "facts"} else PackedRows() for table in _QUERIES}
         for _, table, row in found:
             tables[table].append(row)
         yield flag_key, tables
@@ -156,14 +170,17 @@ def _plain(column: pa.Array) -> list[Any]:
     """Return the values: times as µs, maps as dictionaries."""
     if pa.types.is_timestamp(column.type):
         return column.cast(pa.int64()).to_pylist()  # type: ignore[no-any-return]
+    if pa.types.is_string(column.type):  # equal texts are one object
+        coded = column.dictionary_encode(null_encoding="encode")
+        return [*map(coded.dictionary.to_pylist().__getitem__, coded.indices.to_numpy().tolist())]
     if pa.types.is_map(column.type):  # several times as fast as its own `to_pylist`
-        ends, keys, items = column.offsets.to_pylist(), column.keys.to_pylist(), column.items.to_pylist()
+        ends, keys, items = column.offsets.to_pylist(), _plain(column.keys), _plain(column.items)
         return [dict(zip(keys[begin:end], items[begin:end], strict=True)) for begin, end in pairwise(ends)]
     return column.to_pylist()  # type: ignore[no-any-return]
 
 
 def _allow_former_drift(
-    facts: Sequence[TableRow], events: Sequence[TableRow], stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
     """Expect `route_drift` where a release before 0.2.0 set it for another spelling of the planned model."""
     marked = {_KEYS["facts"](row) for row in stored if "route_drift" in row["flags"]}
@@ -179,7 +196,7 @@ def _allow_former_drift(
 
 
 def _allow_former_order(
-    facts: Sequence[TableRow], events: Sequence[TableRow], stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
     """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
     stored_metrics = {_KEYS["facts"](row): row["metrics"] for row in stored}
@@ -188,34 +205,34 @@ def _allow_former_order(
         if found is None or found == fact["metrics"]:
             continue
         window = (fact["variation"], fact["window_start"], "outcome")
-        outcomes = [row for row in events if (row["variation"], row["window_start"], row["kind"]) == window]
         for metric in contracts[fact["contract_version"]].fact_metrics:
+            if metric.aggregate not in {"first", "last"} or found.get(metric.name) == fact["metrics"].get(metric.name):
+                continue
+            outcomes = (row for row in events if (row["variation"], row["window_start"], row["kind"]) == window)
             values = [
                 row["values"][metric.field]
                 for row in outcomes
                 if row["event"] == metric.event and metric.field in row["values"] and not row["mismatched"]
                 if row["event_time"] < fact["window_start"] + metric.window_us
             ]
-            if values and metric.aggregate in {"first", "last"}:
+            if values:
                 former = values[0] if metric.aggregate == "first" else values[-1]
                 if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
                     fact["metrics"][metric.name] = found[metric.name]
 
 
-def _compare(
-    table: str, expected: Iterable[TableRow], found: Iterable[TableRow], partition: int, report: Report
-) -> None:
+def _compare(table: str, expected: RowList, found: Iterable[TableRow], partition: int, report: Report) -> None:
     """Compare the rows of one unit in one table."""
     key_of = _KEYS[table]
-    missing = {key_of(row): row for row in expected}
+    missing = {key_of(row): index for index, row in enumerate(expected)}
     seen = set()
     report.count(table, "compared", len(missing))
     for row in found:
         key = key_of(row)
-        right = missing.pop(key, None)
-        if right is None:
+        index = missing.pop(key, None)
+        if index is None:
             report.wrong(table, "doubled" if key in seen else "extra", _place(key, partition))
-        elif row != right and (differences := [*_differences(row, right)]):
+        elif row != (right := expected[index]) and (differences := [*_differences(row, right)]):
             report.wrong(table, "different", f"{_place(key, partition)}: {'; '.join(differences)}")
         seen.add(key)
     for key in missing:

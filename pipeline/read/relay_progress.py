@@ -120,9 +120,10 @@ class RelayWatch:
             if self._client is None:
                 self._client = await_brokers(self._settings.librdkafka())
             self._client.poll(0)  # renews the token of OAUTHBEARER
-            self.progress = read_relay_progress(self._client, self._settings, self._clock())
-            if self._clock() - self._checked_at >= _PERMISSIONS_INTERVAL:
-                self._checked_at = self._clock()
+            now = self._clock()
+            self.progress = read_relay_progress(self._client, self._settings, now)
+            if now - self._checked_at >= _PERMISSIONS_INTERVAL:
+                self._checked_at = now
                 check_sources_visible(self._client, self._settings, self.progress)
                 self._refusal = ""
         except NotPermitted as error:

@@ -1,0 +1,35 @@
+"""Rows of one unit, in little memory: a unit such as `anonymous` may have hundreds of thousands."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import msgpack
+
+from operations.audit.rows import TableRow
+
+_encode: Final = msgpack.Encoder().encode
+_decode: Final = msgpack.Decoder().decode
+
+
+class PackedRows:
+    """A list of rows with the same columns. Each is kept as bytes, and a new dictionary when it is read."""
+
+    def __init__(self) -> None:
+        self._columns: tuple[str, ...] = ()
+        self._rows: list[bytes] = []
+
+    def append(self, row: TableRow) -> None:
+        self._columns = self._columns or tuple(row)
+        self._rows.append(bytes(memoryview(_encode([*row.values()]))))  # a copy has no spare capacity
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __getitem__(self, index: int) -> TableRow:
+        return dict(zip(self._columns, _decode(self._rows[index]), strict=True))
+
+    def __iter__(self) -> Iterator[TableRow]:
+        return map(self.__getitem__, range(len(self)))
+
+
+RowList = list[TableRow] | PackedRows
