@@ -11,12 +11,12 @@ import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
-from signals.entries import ANY_VARIATION, EXPOSED
 from signals.rules.comparison import Comparison
-from signals.rules.detector import HASHES, TimeRange
+from signals.rules.detector import SavedState, TimeRange
 from signals.rules.kinds import detectors_of
-from signals.statistics.windows import Floats, Observations, together
+from signals.signal import Scope
 from sinks.formats.arrays import Booleans, Integers
+from sinks.unit_values.observations import ANY_VARIATION, EXPOSED, HASHES, Floats, Observations, together
 
 MetricName = Literal["solved", "cost", "latency"]
 
@@ -123,9 +123,11 @@ def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
     for until in [*range(DAY, release.onset + 1, DAY), *range(release.onset, release.onset + _PATIENCE + 1, 6 * HOUR)]:
         recent = seen.at((seen.time >= stretch.until - detector.reach) & (seen.time < until))
         stretch = stretch._replace(since=stretch.until, until=until)
-        for signal in detector.episodes(recent, stretch, {}) if until > release.onset else ():
+        settled = dict[Scope, SavedState]()
+        looks = stretch if until > release.onset else stretch._replace(since=until - detector.interval)
+        for signal in detector.episodes(recent, looks, {}, settled):
             return (signal.time - release.onset) / HOUR
-        stretch = stretch._replace(carried=detector.carried(recent, stretch))
+        stretch = stretch._replace(states=settled)
     return np.inf
 
 

@@ -5,6 +5,7 @@
 
 import argparse
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 import numpy as np
@@ -15,7 +16,8 @@ from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.rules.missing_telemetry import silences
 from signals.statistics.spans import SLOW_STEP, Look, Spans, judged, mean_spans, spans
-from signals.statistics.windows import STEP, Observations
+from signals.statistics.windows import STEP
+from sinks.unit_values.observations import EXPOSED, Observations, together
 from tests.signals.traffic import contract_with
 
 Values = npt.NDArray[np.float64]
@@ -60,8 +62,8 @@ def _sliding(steps: Values, length: int, stride: int = STEP) -> Values:
 def _share_spans(units: Steps, affected: Steps) -> Spans:
     """Return the shares of affected units, every step; each unit has one event."""
     lengths = spans(_WINDOW)
-    counts = (np.array([_sliding(each.astype(float), length) for length in lengths]) for each in (units, affected))
-    return Spans(np.array(lengths), *counts)
+    counts = [np.array([_sliding(each.astype(float), length) for length in lengths]) for each in (units, affected)]
+    return Spans(np.array(lengths), *counts, *counts)
 
 
 def _fires(found: Spans, bound: float, stride: int, *, is_upper: bool = True) -> npt.NDArray[np.bool_]:
@@ -96,7 +98,8 @@ def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float =
     rare = rng.binomial(units, 0.01)
     sums = [factor * rng.gamma(4 * count + 1e-9, mean / 4) for count, mean in ((units - rare, 0.45), (rare, 45))]
     squares = [factor * total * mean * 1.25 for total, mean in zip(sums, (0.45, 45), strict=True)]
-    weights = (units.astype(float), sums[0], squares[0], sums[1], squares[1])
+    count = units.astype(float)
+    weights = (count, count, sums[0] + sums[1], count, sums[0], squares[0], sums[1], squares[1])
     lengths = spans(_WINDOW)
     found = np.array([[_sliding(each, length, SLOW_STEP) for length in lengths] for each in weights])
     return mean_spans(np.array(lengths), found)
@@ -120,7 +123,8 @@ def _segment(rng: np.random.Generator, days: float) -> bool:
     count = int(rng.uniform(1_000, 50_000))
     time = np.sort(rng.integers(0, int(days * DAY), count))
     variation = (rng.random(count) < 0.5).astype(np.int64)  # the candidate, then control
-    units = Observations(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
+    outcomes = Observations(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
+    units = together([replace(outcomes, value=np.full(count, EXPOSED)), outcomes])
     return any(bool((each.closeness >= 1).any()) for each in _SEGMENT_HARM.watch(units, TimeRange(0, int(days * DAY))))
 
 

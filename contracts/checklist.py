@@ -7,6 +7,7 @@ from typing import Final, Literal
 
 from pydantic.alias_generators import to_snake
 
+from contracts.aggregates import traits
 from contracts.durations import format_duration
 from contracts.flag_files import (
     SENTENCES,
@@ -21,7 +22,7 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flag_reader import FieldPath
-from contracts.flags import DIMENSIONS, Contract, Metric, Route
+from contracts.flags import DIMENSIONS, Contract, Metric, Ratio, Route
 from contracts.margins import DEFAULT_MARGIN, Margin
 from contracts.times import LATEST
 
@@ -252,7 +253,7 @@ def _unguarded(contract: Contract) -> Iterator[Breach]:
     """Yield a primary metric that a rule could compare with control, if none does."""
     rules = contract.rollback_rules.values()
     compared = {rule.metric for rule in rules if isinstance(rule, ComparisonRule)}
-    for metric in contract.fact_metrics if rules and contract.control else ():
+    for metric in contract.all_metrics if rules and contract.control else ():
         if metric.role == "primary" and metric.name not in compared:
             example = f"{{metric: {metric.name}, worseBy: {metric.margin or DEFAULT_MARGIN}}}"
             what = f"has no rule that compares {metric.name} with control; add one, such as {example}"
@@ -261,7 +262,7 @@ def _unguarded(contract: Contract) -> Iterator[Breach]:
 
 def _bounds(contract: Contract, experiment: Experiment) -> Iterator[Breach]:
     """Yield rollback rules that healthy traffic breaks, and those that can never fire."""
-    metrics = {None, *(metric.name for metric in contract.fact_metrics)}
+    metrics = {None, *(metric.name for metric in contract.all_metrics)}
     for name, rule in experiment.rollback_when.items():
         if getattr(rule, "metric", None) not in metrics:
             continue  # the metric is invalid, which is a finding of its own
@@ -283,25 +284,38 @@ def _wrong_bound(contract: Contract, rule: RollbackRule) -> Iterator[str]:
         case FallbackRule() | FailureRule():
             yield from _wrong_share(rule.above)
         case SegmentRule():
-            if contract.metric(rule.metric).kind == "proportion" and rule.worse_by >= 1:
-                yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.05"
-        case ComparisonRule() if _exceeds_any_share(rule.worse_by, contract.metric(rule.metric)):
-            yield "never fires: shares differ by 1 at most; set a lower worseBy, such as 0.03"
+            yield from _wrong_comparison(contract, rule.metric, Margin(rule.worse_by, is_relative=False), "0.05")
+        case ComparisonRule():
+            yield from _wrong_comparison(contract, rule.metric, rule.worse_by, "0.03")
         case MetricRule(above=above, below=below):
             metric = contract.metric(rule.metric)
-            if metric.kind == "proportion":
+            if _is_share(metric):
                 yield from _wrong_share(above) if above is not None else _wrong_share(1 - (below or 0), "higher")
             elif _is_never_negative(metric) and above is not None and above <= 0:
                 yield f"always fires: every {metric.name} is above 0; set a higher bound"
             elif _is_never_negative(metric) and below is not None and below <= 0:
                 yield f"never fires: no {metric.name} is below 0; set a higher bound"
-        case ComparisonRule() | GuardrailRule() | TelemetryRule():
+        case GuardrailRule() | TelemetryRule():
             pass
 
 
-def _exceeds_any_share(margin: Margin, metric: Metric) -> bool:
+def _wrong_comparison(contract: Contract, name: str, margin: Margin, example: str) -> Iterator[str]:
+    metric = contract.metric(name)
     may_multiply = margin.is_relative and metric.goal == "decrease"  # 1% of escalations can become 3%
-    return metric.kind == "proportion" and margin.amount >= 1 and not may_multiply
+    if contract.control is None:
+        yield "never fires: it compares with control; name that in experiment.control"
+    elif len(contract.variations) == 1:
+        yield "never fires: there is no variation to compare with control; add one"
+    elif margin.amount < 1 or may_multiply:
+        return
+    elif _is_share(metric):
+        yield f"never fires: shares differ by 1 at most; set a lower worseBy, such as {example}"
+    elif margin.is_relative and _is_never_negative(metric):
+        yield f"never fires: {name} cannot fall by more than 100%; set a lower worseBy, such as 10%"
+
+
+def _is_share(metric: Metric | Ratio) -> bool:
+    return isinstance(metric, Metric) and (metric.kind == "proportion" or traits(metric.aggregate).is_boolean)
 
 
 def _wrong_share(allowed: float, other: str = "lower") -> Iterator[str]:
@@ -312,7 +326,9 @@ def _wrong_share(allowed: float, other: str = "lower") -> Iterator[str]:
         yield f"never fires: no more than all units can be affected; set a {other} bound"
 
 
-def _is_never_negative(metric: Metric) -> bool:
+def _is_never_negative(metric: Metric | Ratio) -> bool:
+    if isinstance(metric, Ratio):
+        return all(_is_share(part) or _is_never_negative(part) for part in metric.parts)
     names = f"{metric.name} {metric.field}"
     return metric.aggregate == "count" or bool(_LATENCY.search(names) or _COST.search(names))
 

@@ -344,34 +344,37 @@ def _wrong_names(experiment: Experiment, metrics: Collection[str]) -> Iterator[F
             if name in seen:
                 yield (here, field, index), f"{name!r} is there twice; remove one"
             seen.add(name)
+    yield from _wrong_rules(experiment, metrics)
+
+
+def _wrong_rules(experiment: Experiment, metrics: Collection[str]) -> Iterator[FieldProblem]:
+    kept = experiment.attributes
     for name, rule in experiment.rollback_when.items():
-        path = (here, "rollbackWhen", name)
+        path = ("experiment", "rollbackWhen", name)
         if isinstance(rule, ComparisonRule | MetricRule | SegmentRule):
             yield from _undefined((*path, "metric"), rule.metric, metrics)
-            yield from _unusable((*path, "metric"), rule, experiment)
+        if isinstance(rule, MetricRule):
+            yield from _unfit_for_threshold((*path, "metric"), rule.metric, experiment)
         if isinstance(rule, MetricRule) and (rule.above is None) == (rule.below is None):
             yield path, "must have either above or below"
         if isinstance(rule, SegmentRule) and kept is not None and rule.attribute not in kept:
             yield (*path, "attribute"), f"{rule.attribute!r} is not in experiment.attributes; add it there"
 
 
-def _unusable(
-    path: FieldPath, rule: ComparisonRule | MetricRule | SegmentRule, experiment: Experiment
-) -> Iterator[FieldProblem]:
-    """Yield a metric that a rollback rule names, but that cannot be computed from the last minutes of outcomes."""
-    name, metric = rule.metric, experiment.metrics.get(rule.metric)
-    if isinstance(metric, RatioDefinition):
-        yield path, f"{name!r} is a ratio; name its numerator or denominator"
-    elif metric is not None and metric.unit is not None:
-        yield path, f"{name!r} counts by {metric.unit}, which rules cannot; name a metric without unit"
-    elif metric is not None and metric.table is not None:
-        yield path, f"{name!r} reads a table, which rules cannot; name a metric with event"
-    elif metric is not None and metric.guardrail is not None:
-        yield path, f"{name!r} reads guardrail events; use a rule with guardrails: [{metric.guardrail}]"
-    elif metric is not None and metric.after is not None and isinstance(rule, MetricRule):
-        yield path, f"{name!r} has after, but a threshold looks at recent events of all ages; use a rule with worseBy"
-    elif metric is not None and metric.aggregate == "happened" and isinstance(rule, MetricRule) and rule.above is None:
-        yield path, f"{name!r} has no lower bound, since an event may still happen; use above, or name another metric"
+def _unfit_for_threshold(path: FieldPath, name: str, experiment: Experiment) -> Iterator[FieldProblem]:
+    """Yield a metric that cannot be computed from the last minutes of events."""
+    match experiment.metrics.get(name):
+        case RatioDefinition():
+            reason = "is a ratio"
+        case MetricDefinition(unit=str(unit)):
+            reason = f"counts by {unit}"
+        case MetricDefinition(table=str()):
+            reason = "reads a table"
+        case MetricDefinition(after=int()):
+            reason = "has after"
+        case _:
+            return
+    yield path, f"{name!r} {reason}, so it cannot have a threshold; use a rule with worseBy"
 
 
 def _undefined(path: FieldPath, name: str, defined: Collection[str]) -> Iterator[FieldProblem]:

@@ -229,7 +229,7 @@ class Contract:
     attributes: tuple[str, ...] | None = field(compare=False)  # that facts keep; None keeps all
     variations: Mapping[str, Route] = field(compare=False)
     states: tuple[tuple[State, int], ...] = field(compare=False)  # (state, from in µs), ascending
-    fact_metrics: tuple[Metric, ...] = field(compare=False)  # of outcomes: in facts, and for rollback rules
+    fact_metrics: tuple[Metric, ...] = field(compare=False)  # of outcomes: those in facts
     all_metrics: tuple[Metric | Ratio, ...] = field(compare=False)  # all metrics, for readouts; in the file's order
     flag: Flag = field(compare=False, repr=False)  # the two blocks of the file, with all their fields
     experiment: Experiment | None = field(compare=False, repr=False)
@@ -266,9 +266,9 @@ class Contract:
         parts = (part for metric in self.all_metrics for part in metric.parts if part.table is None)
         return frozenset(condition.field for part in parts for condition in part.where)
 
-    def metric(self, name: str) -> Metric:
+    def metric(self, name: str) -> Metric | Ratio:
         """Return the metric with this name; one that a rule names is there."""
-        return next(metric for metric in self.fact_metrics if metric.name == name)
+        return next(metric for metric in self.all_metrics if metric.name == name)
 
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""

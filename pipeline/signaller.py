@@ -1,14 +1,12 @@
 """Decides when a worker evaluates rollback rules.
 
-Each kind of rule runs in a thread of its own, so that slow work never delays fast work.
+Window rules and comparisons with control each run in a thread of their own, so that slow work never delays fast work.
 """
 
 import asyncio
 import logging
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
 from contracts.durations import DAY, MINUTE
@@ -20,12 +18,9 @@ from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
-from signals.evaluation.hourly import SegmentEvaluator
 from signals.evaluation.windows import Evaluator
 from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
-from signals.rules.segment_harm import HISTORY, SegmentHarm
-from signals.statistics.windows import STEP, Observations
-from sinks.query.snapshot import active_flags
+from signals.statistics.windows import STEP
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -36,12 +31,8 @@ INTERVAL: Final = STEP
 _LONGEST_INTERVAL: Final = MINUTE
 """Window rules are evaluated at least this often, whatever they cost."""
 
-_LONGEST_ROUND: Final = 90 * MINUTE
-"""The pauses between the segment rules of all flags add up to at most this, whatever they cost."""
-
 _WINDOW_SHARE: Final = 0.015
-_SEGMENT_SHARE: Final = 0.015  # DuckDB's own threads add nearly as much again
-"""The share of a core that each kind of rule aims at, by pausing after each turn."""
+"""The share of a core that window rules aim at, by pausing after each turn."""
 
 
 class Signaller:
@@ -57,7 +48,6 @@ class Signaller:
         is_backfill: bool = False,
         relay_backlog: Callable[[], int] = lambda: 0,
     ) -> None:
-        self._settings = settings
         self._clock = clock
         self._publisher = publisher
         self._storage = storage
@@ -71,21 +61,12 @@ class Signaller:
             is_backfill=is_backfill,
             relay_backlog=relay_backlog,
         )
-        self._comparisons = ComparisonEvaluator(storage, self._store)
-        self._segments = SegmentEvaluator(
-            storage,
-            self._store,
-            units=self._read_units,
-            active=partial(active_flags, storage),
-        )
-        self._waiting = deque[Contract]()
-        """Flags whose segment rules are due."""
+        self._comparisons = ComparisonEvaluator(storage, self._store, settings.lake)
         self._contracts: Sequence[Contract] = ()
         self._is_needed = False
         """Whether there are rules to judge, or signals that may have ended."""
         self._window_rules = Lane()
         self._comparison_rules = Lane()
-        self._segment_rules = Lane()
         self._has_judged = False
         """Until then, judging reads the events of hours, which it does once."""
         self._judging_since: dict[str, int] = {}
@@ -108,11 +89,10 @@ class Signaller:
             self._window_rules.start(self._judge_windows, mono)
             if self._evaluator.read_through is not None:
                 self._comparison_rules.start(self._judge_comparisons, mono)
-                self._segment_rules.start(self._judge_segments, mono)
 
     async def finish(self, *, judges: bool) -> None:
         """Wait for running work, then judge for the last time."""
-        for lane in (self._window_rules, self._comparison_rules, self._segment_rules):
+        for lane in (self._window_rules, self._comparison_rules):
             await lane.finish()
         if judges and self._is_needed:
             await asyncio.to_thread(self._judge_all)
@@ -127,11 +107,11 @@ class Signaller:
         }
 
     def _progress(self) -> list[RuleProgress]:
-        compared = self._comparisons.evaluated
-        recent = {flag: min(time, compared.get(flag, time)) for flag, time in self._evaluator.evaluated.copy().items()}
-        evaluated = {"window": recent, "segment": self._segments.evaluated}
+        evaluated = dict(self._comparisons.evaluated)
+        for flag, until in self._evaluator.evaluated.copy().items():
+            evaluated[flag, "window"] = min(until, evaluated.get((flag, "window"), until))
         return [
-            RuleProgress(contract.flag_key, rules, evaluated[rules].get(contract.flag_key))
+            RuleProgress(contract.flag_key, rules, evaluated.get((contract.flag_key, rules)))
             for contract in self._contracts
             for rules in kinds_of_rules(contract)
         ]
@@ -161,36 +141,10 @@ class Signaller:
             self._tried(lambda: self._publisher.publish(self._comparisons.evaluate(self._contracts, until)))
         self._comparison_rules.due_at = self._clock.mono() + _LONGEST_INTERVAL
 
-    def _judge_segments(self) -> None:
-        """Judge the segment rules of the next flag. One that fails is due again after all others."""
-        spent = time.thread_time_ns()
-        if not self._waiting:
-            self._tried(self._queue_segments)
-        if self._waiting and (contract := self._waiting.popleft()) in self._contracts:
-            self._tried(
-                lambda: self._publisher.publish(self._segments.evaluate(contract, self._evaluator.read_through or 0))
-            )
-        pause = min(_pause_since(spent, _SEGMENT_SHARE), _LONGEST_ROUND // max(len(self._contracts), 1))
-        least_pause = 0 if self._waiting else INTERVAL
-        self._segment_rules.due_at = self._clock.mono() + max(pause, least_pause)
-
-    def _read_units(self, detector: SegmentHarm) -> Observations:
-        since = (self._evaluator.read_through or 0) - HISTORY - detector.metric.window_us
-        return detector.units(self._settings.lake, None, max(since, 0))
-
-    def _queue_segments(self) -> None:
-        until = self._evaluator.read_through
-        if until is not None and (due := self._segments.due(self._contracts, until)):
-            self._waiting.extend(self._segments.without_idle(due, until))
-
     def _judge_all(self) -> None:
         """Judge everything that is due, without pauses."""
         self._judge_windows()
         self._judge_comparisons()
-        self._waiting.clear()
-        self._tried(self._queue_segments)
-        while self._waiting:
-            self._judge_segments()
         self._tried(self._record_progress)
 
     @staticmethod

@@ -17,25 +17,36 @@ from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
 from signals.evaluation.recent import MAX_EVENTS, sampled
+from signals.evaluation.warehouse import add_table_rows
+from signals.rules.against_control import AgainstControl
 from signals.rules.comparison import Comparison
-from signals.rules.detector import WATCHED, Detector, TimeRange, Watch
-from signals.rules.segment_harm import SegmentHarm
-from signals.statistics.windows import STEP, Floats, Observations, together
+from signals.rules.detector import Detector, TimeRange, Watch
+from signals.statistics.windows import NEVER, STEP
 from signals.store import SignalStore
+from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake
 from sinks.formats.arrays import Integers
 from sinks.query.failures import explained
 from sinks.query.snapshot import take_snapshot
-from sinks.query.sql_text import literal
+from sinks.query.sql_text import literal, quoted
 from sinks.storage import open_storage
+from sinks.unit_values.observations import Floats, Observations, together
 from sinks.views import connect
 
 Json = dict[str, Any]
 
-_BATCH: Final = 1_000_000  # events that are in memory with all their columns
+_BATCH: Final = 250_000  # events that are in memory with all their columns
 _POINTS: Final = 240  # of a curve
 
-_OF_FLAG: Final = "(FROM (FROM events UNION ALL BY NAME FROM open_events) WHERE flag_key = {flag})"
+_OF_FLAG: Final = """
+    SELECT {columns}, NULL::TIMESTAMPTZ AS record_time  -- all have arrived by now
+    FROM (
+        FROM events
+        UNION ALL BY NAME FROM open_events
+        UNION ALL BY NAME FROM unjoined WHERE reason <> 'duplicate' AND kind IS NOT NULL
+    )
+    WHERE flag_key = {flag}
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +60,8 @@ class History:
     events: int
     seen: Mapping[str, Observations]
     """By the name of a rule: what it needs of the events."""
+    known_until: Mapping[str, int]
+    """By the name of a rule that reads tables of the warehouse: up to when they are complete."""
 
     def judged_by(self, detector: Detector[Any]) -> tuple[Observations, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
@@ -58,7 +71,9 @@ class History:
             at_once = len(seen) * min(detector.reach / (self.until - self.since), 1)
             one_in = max(math.ceil(at_once / MAX_EVENTS), 1)
             seen = sampled(seen, one_in)
-        return seen, TimeRange(self.since, self.until, one_in=one_in)
+        return seen, TimeRange(
+            self.since, self.until, one_in=one_in, known_until=self.known_until.get(detector.name, NEVER)
+        )
 
     def watches(self, detector: Detector[Any]) -> list[Watch]:
         """Return what a rule sees of the whole flag, or of each variation that had traffic."""
@@ -79,36 +94,46 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     `version` is that of the flag's latest contract in the lake.
     """
     flag_key = detectors[0].contract.flag_key
+    storage = open_storage(str(lake))
+    versions = {contract.version: contract for contract in stored_contracts(storage, (), flag_key)}
+    current = versions.get(version, detectors[0].contract)
+    detectors = [
+        each.without_other_tests(versions.values(), current) if isinstance(each, AgainstControl) else each
+        for each in detectors
+    ]
+
     parts: dict[str, list[Observations]] = {detector.name: [] for detector in detectors}
     first, last, events = until, since, 0
     with closing(connect(lake, flag=flag_key, flag_views=False)) as connection:
         try:
-            for table in _read(connection, _OF_FLAG.format(flag=literal(flag_key)), since, until):
+            names = ", ".join(
+                map(quoted, {name for detector in detectors for name in detector.columns} - {"record_time"})
+            )
+            for table in _read(connection, _OF_FLAG.format(columns=names, flag=literal(flag_key)), since, until):
                 times = pc.min_max(table["event_time"].cast(pa.int64())).as_py()
                 first, last, events = min(first, times["min"]), max(last, times["max"]), events + len(table)
                 for detector in detectors:
                     parts[detector.name].append(detector.observe(table))
             readers = [detector for detector in detectors if detector.reads_tables]
-            for table in _read(connection, "unit_events", since, until) if readers else ():
+            for table in _read(connection, "FROM unit_events", since, until) if readers else ():
                 for detector in readers:
-                    parts[detector.name].append(detector.sightings_without_flag(table))
+                    parts[detector.name].append(detector.observe_without_flag(table))
         except duckdb.Error as error:
             raise explained(str(lake), error) from None
-    seen = {name: together(part) for name, part in parts.items()}
-    seen |= {each.name: each.units(str(lake), version) for each in detectors if isinstance(each, SegmentHarm)}
-    judged = SignalStore(open_storage(str(lake))).judged() or 0  # silence continues after the last event
-    return History(first, max(last + STEP, min(judged, until)), events, seen)
+
+    seen = {detector.name: together(parts.pop(detector.name)) for detector in detectors}
+    known_until = {}
+    for each in detectors:
+        if isinstance(each, AgainstControl) and each.reads_warehouse:
+            seen[each.name], known_until[each.name] = add_table_rows(str(lake), each.metric, seen[each.name], until)
+    judged = SignalStore(storage).judged() or 0  # silence continues after the last event
+    return History(first, max(last + STEP, min(judged, until)), events, seen, known_until)
 
 
-def _read(connection: duckdb.DuckDBPyConnection, relation: str, since: int, until: int) -> Iterator[pa.Table]:
-    """Yield the events of a span of time, with the `WATCHED` columns that they have. All have arrived by now."""
-    names = ", ".join(literal(name) for name in WATCHED if name != "record_time")
-    found = connection.sql(
-        f"SELECT COLUMNS(lambda name: name IN ({names})), NULL::TIMESTAMPTZ AS record_time FROM {relation} "  # noqa: S608
-        "WHERE event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)",
-        params=[since, until],
-    )
-    return map(pa.table, found.to_arrow_reader(_BATCH))
+def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
+    """Yield the events of a span of time."""
+    span = "event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)"
+    return map(pa.table, connection.sql(f"FROM ({query}) WHERE {span}", params=[since, until]).to_arrow_reader(_BATCH))
 
 
 def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
@@ -164,7 +189,7 @@ def _points(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[
     """Return the curve of the values in few enough points for a chart, each the worst of its stretch."""
     points = []
     for stretch in np.array_split(np.arange(len(values)), min(_POINTS, len(values))):
-        known = stretch[~np.isnan(values[stretch])].tolist()
+        known = stretch[np.isfinite(values[stretch])].tolist()
         place = worst(known, key=values.__getitem__, default=None)
         points.append(
             {

@@ -8,12 +8,12 @@ from typing import Final, Literal
 import msgspec
 
 from contracts.durations import HOUR, MINUTE
-from contracts.flag_files import SegmentRule
+from contracts.flag_files import RollbackRule, SegmentRule
 from contracts.flags import Contract
 from sinks.storage import Storage
 
 Rules = Literal["window", "segment"]
-"""Window rules read recent events every 20 seconds. Segment rules read all units of their flag once an hour."""
+"""Window rules are evaluated every 20 seconds to five minutes, segment rules once an hour."""
 
 OVERDUE: Final[Mapping[Rules, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
 """The lag from which rules count as behind, in µs; the alert EvidenceRulesBehind has the same thresholds."""
@@ -36,10 +36,11 @@ class RuleProgress:
 
 def kinds_of_rules(contract: Contract) -> list[Rules]:
     """Return the kinds of rules that a flag file has."""
-    kinds: set[Rules] = set()
-    for rule in contract.rollback_rules.values():
-        kinds.add("segment" if isinstance(rule, SegmentRule) else "window")
-    return sorted(kinds, reverse=True)
+    return sorted(set(map(kind_of_rule, contract.rollback_rules.values())), reverse=True)
+
+
+def kind_of_rule(rule: RollbackRule) -> Rules:
+    return "segment" if isinstance(rule, SegmentRule) else "window"
 
 
 def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int) -> None:

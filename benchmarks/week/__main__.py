@@ -11,24 +11,22 @@ import argparse
 import random
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from benchmarks.week.plan import FLAGS, START, Flag, Harm, Traffic, flag_file, traffic
+from benchmarks.week.plan import FLAGS, START, Flag, Harm, flag_file, traffic
 from contracts.durations import HOUR
 from pipeline.clock import Clock
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
-from signals.evaluation.hourly import SegmentEvaluator
+from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import Evaluator
-from signals.rules.segment_harm import SegmentHarm
 from signals.signal import Signal
-from signals.statistics.windows import Observations
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from tests.signals.lakes import PARTITIONS, Lake
@@ -58,8 +56,8 @@ class _Clock(Clock):
 class _Workers:
     """The workers of a lake: they write checkpoints, read the flag files and judge the rules."""
 
-    def __init__(self, lake: Lake, home: Path, found: Mapping[str, Traffic], clock: _Clock) -> None:
-        self._lake, self._home, self._found, self._clock = lake, home, found, clock
+    def __init__(self, lake: Lake, home: Path, clock: _Clock) -> None:
+        self._lake, self._home, self._clock = lake, home, clock
         self.restart()
 
     def restart(self) -> None:
@@ -76,7 +74,7 @@ class _Workers:
         )  # sends nothing
         self._reporter.use(self._book)
         store = SignalStore(storage)
-        self._segments = SegmentEvaluator(storage, store, units=self._units)
+        self._comparisons = ComparisonEvaluator(storage, store)
         self._evaluator = Evaluator(
             storage,
             store,
@@ -99,20 +97,15 @@ class _Workers:
         contracts = [each for each in self._book if each.rollback_rules]
         for _ in self._evaluator.evaluate(contracts):
             pass
-        for contract in self._segments.due(contracts, self._evaluator.read_through or 0):
-            for _ in self._segments.evaluate(contract, self._evaluator.read_through):
-                pass
-
-    def _units(self, detector: SegmentHarm) -> Observations:
-        units = self._found[detector.contract.flag_key].enterprise
-        return units.at(units.time < self._clock.at)
+        for _ in self._comparisons.evaluate(contracts, self._evaluator.read_through or 0):
+            pass
 
 
 def play(flags: Sequence[Flag], hours: float, seed: int) -> list[Signal]:
     """Return the signals of the first hours of the week, as they are at its end."""
     rng, chance, clock = np.random.default_rng(seed), random.Random(seed), _Clock()  # noqa: S311
     found = {flag.key: traffic(flag, rng, hours) for flag in flags}
-    lake = Lake(pa.concat_tables([each.events for each in found.values()]))
+    lake = Lake(pa.concat_tables([*found.values()]))
     begins = {START + int(harm.begins * HOUR) for flag in flags for harm in flag.harms}
     with tempfile.TemporaryDirectory() as home:
         files = [(flag.key, edit) for flag in flags for edit in ({0: flag_file(flag.key)} | dict(flag.files)).items()]
@@ -124,7 +117,7 @@ def play(flags: Sequence[Flag], hours: float, seed: int) -> list[Signal]:
                 _, file, text = edits.pop(0)
                 Path(file).write_text(text) if text else None
             if workers is None:
-                workers = _Workers(lake, Path(home), found, clock)
+                workers = _Workers(lake, Path(home), clock)
             elif (now - START) % (24 * HOUR) == 0:
                 workers.restart()
             is_harmful = any(now - STEP < begin <= now for begin in begins)

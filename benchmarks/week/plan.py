@@ -11,7 +11,6 @@ import pyarrow as pa
 from benchmarks.open_events import event_table
 from contracts.columns import EVENT, utf8
 from contracts.durations import HOUR, MINUTE
-from signals.statistics.windows import Observations
 
 Numbers = npt.NDArray[np.float64]
 
@@ -172,17 +171,7 @@ FLAGS: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Traffic:
-    """What a flag's services publish."""
-
-    events: pa.Table
-    """With the columns of `EVENT` that rules read; `record_time` is when each was published."""
-    enterprise: Observations
-    """The enterprise units, and whether each was resolved."""
-
-
-def traffic(flag: Flag, rng: np.random.Generator, hours: float) -> Traffic:
+def traffic(flag: Flag, rng: np.random.Generator, hours: float) -> pa.Table:
     """Return the traffic of the first hours of the week."""
     steps = np.arange(int(hours * 60))
     rate = flag.units * (1 - 9 / 11 * np.cos(2 * np.pi * steps / 1_440))
@@ -213,6 +202,7 @@ def traffic(flag: Flag, rng: np.random.Generator, hours: float) -> Traffic:
         "exposure",
         time,
         event="exposed",
+        attributes=pa.array([{}, {"plan": "enterprise"}], _SCHEMA.field("attributes").type).take(is_enterprise * 1),
         fallback_used=pa.array(rng.random(count) < harmed("fallbacks", 0.03)),
         failed=pa.array(rng.random(count) < harmed("failures", 0.01)),
         **units,
@@ -222,9 +212,7 @@ def traffic(flag: Flag, rng: np.random.Generator, hours: float) -> Traffic:
     readings = pa.MapArray.from_arrays(np.arange(count + 1, dtype=np.int32) * 3, names, pa.array(values))
     outcomes = _events("outcome", time + 5_000_000, int(flag.late * MINUTE), event="done", values=readings, **units)
     found = [exposures, outcomes.filter(pa.array(harmed("outcomes", 0) == 0)), *_reports(flag)]
-    number = np.searchsorted(["candidate", "control", "fallback"], variation.astype(str))
-    enterprise = Observations(time, np.arange(count), number, resolved.astype(np.float64)).at(is_enterprise)
-    return Traffic(pa.concat_tables(found), enterprise)
+    return pa.concat_tables(found)
 
 
 def _assigned(flag: Flag, rng: np.random.Generator, hour: Numbers) -> npt.NDArray[np.object_]:

@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.flag_files import GuardrailRule, MetricRule
+from contracts.flag_files import GuardrailRule
 from contracts.flags import DIMENSIONS, REPORTED, Contract, Route
 from contracts.lookalikes import most_alike
 from contracts.route_settings import step_models
@@ -18,7 +18,7 @@ from pipeline.join.facts import Facts
 from signals.rules.detector import LEAST_UNITS
 from signals.rules.fallbacks import is_answered, is_familiar
 from signals.rules.kinds import detectors_of
-from signals.rules.thresholds import is_set
+from signals.rules.requests import is_set
 from sinks.formats.arrays import Coded, times
 
 NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
@@ -122,7 +122,7 @@ def check_rules(flag: FlagSample) -> Iterator[Result]:
 
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
-    """Yield the rules whose events all come without a flag; window rules read only events that name theirs."""
+    """Yield the rules whose events all come without a flag; a severe issue must name its variation."""
     unseen = {
         event.name for events in flag.topics.without_flag.values() for event in events if event.unit in flag.first
     }
@@ -131,7 +131,5 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
         watched: set[str] = set()
         if isinstance(rule, GuardrailRule):
             watched = set(rule.guardrails)
-        elif isinstance(rule, MetricRule):
-            watched = {flag.contract.metric(rule.metric).event}
         for event in sorted(watched & unseen):
             yield NotChecked(f"{name}, which does not see {event} as long as that lacks flagKey and variation")

@@ -13,10 +13,11 @@ import pyarrow.compute as pc
 
 from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
-from contracts.flags import DIMENSIONS, REPORTED, UNUSED_STATES, Contract, unit_kind
+from contracts.flags import DIMENSIONS, REPORTED, UNUSED_STATES, Contract
 from pipeline.join.metrics import OF_OUTCOMES, FactMetrics
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, offsets, table_of, times
 from sinks.formats.tables import FACTS
+from sinks.unit_values.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *REPORTED)
 _OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
@@ -82,8 +83,8 @@ class Facts:
         self._count("route_drift", fact[route.where(_drifts) & ~fell_back & ~failed & ~cancelled])
 
         unit = contract.paired(Coded.of(exposures["assignment_unit"]))
-        self._count("assignment_unit_mismatch", fact[unit.where(_is_other_unit)])
-        self._count("excluded_unit", fact[_is_excluded(contract, exposures["segments"].combine_chunks())])
+        self._count("assignment_unit_mismatch", fact[unit.where(is_other_unit)])
+        self._count("excluded_unit", fact[find_excluded(contract, exposures["segments"].combine_chunks())])
 
     def _count(self, name: Count | Mark, fact: Integers) -> None:
         self._counts[name] += np.bincount(fact, minlength=len(self._start))
@@ -121,11 +122,6 @@ def _drifts(contract: Contract, variation: str, *ran: str | None) -> bool:
     return route is not None and bool(route.drift(*ran))
 
 
-def _is_other_unit(contract: Contract, unit: str) -> bool:
-    """Return whether an exposure names another kind of unit; `user`, `user_id` and `userId` are one."""
-    return contract.unit not in {None, unit_kind(unit)}
-
-
 def _is_wrong_state(contract: Contract, at: int) -> bool:
     """Return whether the experiment had not begun, was offline or in cleanup."""
     return bool(contract.states) and contract.state_at(at) in UNUSED_STATES
@@ -135,17 +131,6 @@ def _eras(contracts: Sequence[Contract], time: Integers) -> Coded:
     """Return for each time the latest state change of any experiment up to then."""
     changes = sorted({0, *(since for contract in contracts for _, since in contract.states)})
     return Coded(np.searchsorted(changes, time, "right") - 1, changes)
-
-
-def _is_excluded(contract: Coded, segments: pa.ListArray) -> Booleans:
-    """Return which exposures are of an excluded segment, or name segments without the eligible one."""
-    row = pc.list_parent_indices(segments).to_numpy()
-    named = contract.at(row).paired(Coded.of(segments.flatten()))
-    is_excluded = np.zeros(len(segments), bool)
-    is_excluded[row[named.where(lambda contract, _: contract.eligible_segment is not None)]] = True
-    is_excluded[row[named.where(lambda contract, segment: segment == contract.eligible_segment)]] = False
-    is_excluded[row[named.where(lambda contract, segment: segment in contract.exclusions)]] = True
-    return is_excluded
 
 
 def kept_attributes(contract: Coded, attributes: pa.ChunkedArray, is_result: Booleans | None = None) -> pa.MapArray:

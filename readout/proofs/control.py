@@ -105,9 +105,7 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
             sample = rates.get("unanswered" if rule.cancelled else "failure")
             return _Threshold(FAILURE_RATE, "proportion", sample, fewest, rule.above)
         case MetricRule():
-            metric = assessment.contract.metric(rule.metric)
-            if metric.per_call:  # rules judge each unit's mean, which the readout does not compute
-                return None
+            [metric] = assessment.contract.metric(rule.metric).parts
             # A value that still grows is too low so far.
             may_be_low = assessment.observed.phase != "ab" and traits(metric.aggregate).grows
             sample = assessment.trial.metrics[metric.name].overall.candidate

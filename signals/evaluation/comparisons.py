@@ -1,4 +1,4 @@
-"""Evaluates the rules that compare with control, every five minutes of event time.
+"""Evaluates the rules that compare with control: every five minutes of event time, and segments and tables hourly.
 
 The events of the last days are in memory, and are read again after a restart. What earlier units have shown is eight
 numbers per rule and candidate, which the lake keeps.
@@ -7,33 +7,36 @@ numbers per rule and candidate, which the lake keeps.
 import hashlib
 import json
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
+from contracts.changes import is_shared_change
 from contracts.durations import HOUR, MINUTE
-from contracts.errors import EvidenceError
+from contracts.errors import EvidenceError, UnreadableTable
 from contracts.flags import Contract
-from signals.evaluation.recent import MAX_EVENTS, RecentEvents
+from signals.evaluation.recent import RecentEvents
+from signals.evaluation.warehouse import add_table_rows
+from signals.rule_progress import Rules, kind_of_rule, read_progress
+from signals.rules.against_control import AgainstControl
 from signals.rules.comparison import Comparison
 from signals.rules.detector import SavedState, TimeRange
 from signals.rules.kinds import detectors_of
 from signals.signal import Scope, Signal
-from signals.statistics.spans import SLOW_STEP
-from signals.statistics.windows import Observations
 from signals.store import SignalStore
+from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
-from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
+from sinks.unit_values.observations import Observations
 
 log = logging.getLogger(__name__)
 
 _DIRECTORY: Final = "comparisons"
 
 _LONGEST_GAP: Final = 10 * MINUTE
-"""Of event time between two calls. After a longer one, all events are read again."""
+"""Of event time between two calls. After a longer one, another worker may have evaluated the rules."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,92 +48,134 @@ class _Record:
     question: str
     """The metric and the margin. After a change, the units in memory are judged again."""
     carried: SavedState
+    version: str = ""
+    """Of the flag file; records of 0.3.0 and earlier have none."""
 
 
 class ComparisonEvaluator:
-    """Compares each candidate with control."""
+    """Compares each candidate with control, as a whole and in segments."""
 
-    def __init__(self, storage: Storage, signals: SignalStore) -> None:
+    def __init__(self, storage: Storage, signals: SignalStore, lake: str = ".") -> None:
+        """`lake` is the location below which tables with a relative path are."""
         self._storage = storage
         self._signals = signals
-        self._recent = RecentEvents(storage, 2 * MAX_EVENTS)
-        self._manifests = list[Manifest]()
+        self._lake = lake
+        self._recent = RecentEvents(storage)
         self._read_until = 0
+        self._contracts: Sequence[Contract] = ()
+        self._versions: dict[str, Contract] = {}
         self._records: dict[Scope, _Record] = {}
-        self._looked: dict[Comparison, int] = {}
-        self.evaluated: dict[str, int] = {}
-        """By flag with such rules: the event time up to which no look is due, in µs."""
+        self._looked: dict[AgainstControl[Any], int] = {}
+        """When each rule last looked, in µs; 0 before its first look."""
+        self.evaluated: Mapping[tuple[str, Rules], int] = {
+            (each.flag, each.rules): each.evaluated_through
+            for each in read_progress(storage)
+            if each.rules == "segment" and each.evaluated_through is not None
+        }
+        """By flag and kind of rule: the event time up to which they were evaluated, in µs. Never changed in place."""
 
     def evaluate(self, contracts: Sequence[Contract], until: int) -> Iterator[Signal]:
         """Read new events and take the looks that are due; yield the signals that this raises or ends.
 
-        All partitions are read up to `until`, in µs. Raises StorageUnavailable, or FileNotFoundError if a file was
-        replaced meanwhile; call it again later.
+        All partitions are read up to `until`, in µs. Raises StorageUnavailable or FileNotFoundError; retry later.
         """
-        detectors = [each for contract in contracts for each in detectors_of(contract) if isinstance(each, Comparison)]
-        if until - self._read_until > _LONGEST_GAP:  # windows may have closed, or another worker may have judged
-            self._recent.forget()
+        if until - self._read_until > _LONGEST_GAP:
             self._records.clear()
-        flags = {detector.contract.flag_key for detector in detectors}
-        self.evaluated = {flag: self.evaluated.get(flag, until) for flag in flags}
-        if detectors:
-            self._manifests = newest_manifests(self._storage, self._manifests)
-        events = self._recent.read(self._manifests, detectors, until)
         self._read_until = until
+        if contracts != self._contracts:
+            self._use(contracts)
 
-        look = until // SLOW_STEP * SLOW_STEP
-        self._looked = {detector: self._looked.get(detector, 0) for detector in detectors}
-        failed = set()
-        for detector in detectors:
+        try:
+            if due := [detector for detector, looked in self._looked.items() if looked < _last_look(detector, until)]:
+                yield from self._take_looks(due, until)
+        finally:
+            self._note_progress(until)
+
+    def _use(self, contracts: Sequence[Contract]) -> None:
+        detectors = [
+            each for contract in contracts for each in detectors_of(contract) if isinstance(each, AgainstControl)
+        ]
+        versions = stored_contracts(self._storage, ()) if detectors else []
+        self._versions = {contract.version: contract for contract in versions}
+        self._looked = {
+            each.without_other_tests(versions, each.contract): self._looked.get(each, 0) for each in detectors
+        }
+        self._contracts = contracts
+
+    def _take_looks(self, due: Sequence[AgainstControl[Any]], until: int) -> Iterator[Signal]:
+        """Evaluate some rules, the frequent ones first. One that fails does not stop the others."""
+        events = self._recent.read(newest_manifests(self._storage), [*self._looked], until)
+        for detector in sorted(due, key=lambda detector: (detector.reads_warehouse, detector.interval)):
             try:
-                if self._looked[detector] < look:
-                    yield from self._look(detector, events[detector], look)
+                yield from self._look(detector, events[detector], _last_look(detector, until))
+            except UnreadableTable as error:
+                log.warning("cannot evaluate the rule %s of %s: %s", detector.name, detector.contract.flag_key, error)
             except (EvidenceError, FileNotFoundError):
                 raise
             except Exception:
-                log.exception("the rule %s of %s cannot be evaluated", detector.name, detector.contract.flag_key)
-                failed.add(detector.contract.flag_key)
-        self.evaluated |= dict.fromkeys(flags - failed, until)
+                log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)
 
-    def _look(self, detector: Comparison, seen: Observations, look: int) -> Iterator[Signal]:
-        flag_key = detector.contract.flag_key
-        records = {detector.scope(name): self._record(detector, name, look) for name in detector.candidates}
-        known = self._signals.newest(flag_key, detector.name)
-        stretch = TimeRange(
-            since=look - SLOW_STEP,
-            until=look,
-            after={scope: signal.ended for scope, signal in known.items() if signal.ended is not None},
-            one_in=self._recent.one_in[flag_key],
-            carried={scope: record.carried for scope, record in records.items()},
-        )
+    def _look(self, detector: AgainstControl[Any], seen: Observations, look: int) -> Iterator[Signal]:
+        records = self._read_records(detector, look) if isinstance(detector, Comparison) else {}
+        known = self._signals.newest(detector.contract.flag_key, detector.name)
+        states = {scope: record.carried for scope, record in records.items()}
+        stretch = TimeRange(look - detector.interval, look, one_in=self._recent.one_in(detector), states=states)
+        if detector.reads_warehouse and len(seen):
+            seen, known_until = add_table_rows(self._lake, detector.metric, seen, self._read_until)
+            stretch = stretch._replace(known_until=known_until)
 
-        for signal in detector.episodes(seen, stretch, known):
+        settled: dict[Scope, SavedState] = {}
+        for signal in detector.episodes(seen, stretch, known, settled):
             store = self._signals.add if signal.ended is None else self._signals.end
             if store(signal):
                 yield signal
 
         if self._looked[detector] // HOUR < look // HOUR:
-            for scope, carried in detector.carried(seen, stretch).items():
-                self._save(scope, replace(records[scope], carried=carried))
+            for scope, state in settled.items():
+                self._save(scope, replace(records[scope], carried=state))
         self._looked[detector] = look
 
-    def _record(self, detector: Comparison, candidate: str, look: int) -> _Record:
-        """Return what still holds of the earlier units, given the flag file as it is now."""
-        contract, scope = detector.contract, detector.scope(candidate)
-        routes = [contract.variations[name] for name in (str(contract.control), candidate)]
-        metric = detector.metric
-        fresh = _Record(
-            routes=json.dumps([(route.model_route, route.prompt_version, route.retrieval_profile) for route in routes]),
-            question=repr((replace(metric, role="other", margin=None), detector.rule.worse_by)),
-            carried=SavedState(0),
-        )
-        record = self._records.get(scope) or self._load(scope) or fresh
-        if record.routes != fresh.routes:
-            record = replace(fresh, carried=SavedState(look))
-        elif record.question != fresh.question:
-            record = replace(fresh, carried=SavedState(record.carried.through))
-        self._save(scope, record)
-        return record
+    def _note_progress(self, until: int) -> None:
+        """Advance each flag and kind of rule whose rules have no look due."""
+        is_due: dict[tuple[str, Rules], bool] = {}
+        for detector, looked in self._looked.items():
+            key = detector.contract.flag_key, kind_of_rule(detector.rule)
+            is_due[key] = is_due.get(key, False) or looked < _last_look(detector, until)
+
+        evaluated = {key: time for key, time in self.evaluated.items() if key in is_due}
+        for (flag, rules), is_behind in is_due.items():
+            if not is_behind:
+                evaluated[flag, rules] = until // HOUR * HOUR if rules == "segment" else until
+            elif rules == "window":
+                evaluated.setdefault((flag, rules), until)  # from here on, it holds back the flag's other rules
+        self.evaluated = evaluated
+
+    def _read_records(self, detector: Comparison, look: int) -> dict[Scope, _Record]:
+        """Return what still holds of the earlier units of each candidate, given the flag file as it is now."""
+        contract, records = detector.contract, {}
+        parts = [replace(part, role="other", margin=None) for part in detector.metric.parts]
+        for candidate in detector.candidates:
+            routes = [contract.variations[name] for name in (str(contract.control), candidate)]
+            record = _Record(
+                routes=json.dumps([(each.model_route, each.prompt_version, each.retrieval_profile) for each in routes]),
+                question=repr((*parts, detector.rule.worse_by)),
+                carried=SavedState(0),
+                version=contract.version,
+            )
+            scope = detector.scope(candidate)
+            saved = self._records.get(scope) or self._load(scope) or record
+
+            before = self._versions.get(saved.version)
+            is_same_test = is_shared_change(before, contract, candidate) if before else saved.routes == record.routes
+            if not is_same_test:
+                state = SavedState(look)
+            elif saved.question != record.question:
+                state = SavedState(saved.carried.through)
+            else:
+                state = saved.carried
+            records[scope] = replace(record, carried=state)
+            self._save(scope, records[scope])
+        return records
 
     def _load(self, scope: Scope) -> _Record | None:
         try:
@@ -151,3 +196,9 @@ class ComparisonEvaluator:
 
 def _name(scope: Scope) -> str:
     return f"{_DIRECTORY}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
+
+
+def _last_look(detector: AgainstControl[Any], until: int) -> int:
+    """Return the time of a rule's latest look. Tables are read whole, so only once an hour."""
+    interval = HOUR if detector.reads_warehouse else detector.interval
+    return until // interval * interval

@@ -13,20 +13,21 @@ from contracts.durations import DAY, HOUR
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
+from signals.evaluation.new_events import find_offsets
 from signals.evaluation.recent import RecentEvents
-from signals.rules.comparison import Comparison
+from signals.rules.against_control import AgainstControl
 from signals.rules.detector import Detector, TimeRange
 from signals.rules.kinds import detectors_of
+from signals.rules.metric_threshold import LATEST, MetricThreshold
 from signals.rules.missing_telemetry import MissingTelemetry
-from signals.rules.segment_harm import SegmentHarm
-from signals.rules.thresholds import LATEST, MetricBound
 from signals.signal import Signal
 from signals.statistics.spans import SLOW_STEP
-from signals.statistics.windows import STEP, Observations
+from signals.statistics.windows import STEP
 from signals.store import SignalStore
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
+from sinks.unit_values.observations import Observations
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +42,9 @@ _SLICE: Final = 2 * HOUR
 
 _LONGEST: Final = DAY
 """The age up to which windows are judged, in µs; `evidence backtest` judges older ones."""
+
+_MAX_EVENTS: Final = 250_000
+"""Of a rule. That is still thousands of units per window."""
 
 _KEPT: Final = 200
 """The number of answers of the brokers that are stored; one every 20 s, they cover an hour."""
@@ -74,7 +78,7 @@ class Evaluator:
         self._is_backfill = is_backfill
         self._relay_backlog = relay_backlog
         self._progress = Progress(out_of_orderness)
-        self._recent = RecentEvents(storage)
+        self._recent = RecentEvents(storage, _MAX_EVENTS)
         self._manifests = list[Manifest]()
         self.read_through: int | None = None
         """The event time up to which all partitions were read at the last evaluation, in µs."""
@@ -92,7 +96,7 @@ class Evaluator:
         now = self._clock()
         detectors = [detector for contract in contracts for detector in detectors_of(contract)]
         self._progress.look(now, self._topics())
-        self._manifests = newest_manifests(self._storage, self._manifests)
+        self._manifests = newest_manifests(self._storage)
         manifests = {manifest.partition: manifest for manifest in self._manifests}
         self._signals.all()  # other workers may have raised or ended some
         for detector in detectors:
@@ -112,7 +116,7 @@ class Evaluator:
         yield from self._abandoned(detectors, until)
         judged = self._signals.judged()
         since = max(until - _FIRST if judged is None else judged, now - _LONGEST)
-        window_rules = [detector for detector in detectors if not isinstance(detector, Comparison | SegmentHarm)]
+        window_rules = [detector for detector in detectors if not isinstance(detector, AgainstControl)]
         failed: set[str] = set()
         for start in range(since, until, _SLICE):
             yield from self._judge_windows(window_rules, start, min(start + _SLICE, until), failed)
@@ -130,7 +134,7 @@ class Evaluator:
         """
         events = self._recent.read(self._manifests, detectors, since - LATEST)
         for detector, seen in events.items():
-            late = detector.lateness(seen, until) if isinstance(detector, MetricBound) else 0
+            late = detector.lateness(seen, until) if isinstance(detector, MetricThreshold) else 0
             try:
                 yield from self._changes(detector, seen, since - late, until - late)
             except (EvidenceError, FileNotFoundError):
@@ -145,13 +149,13 @@ class Evaluator:
         known = self._signals.newest(flag_key, detector.name)
         if not (seen.time < until).any() and all(signal.ended is not None for signal in known.values()):
             return  # nothing can begin or end
-        stretch = TimeRange(since, until, one_in=self._recent.one_in[flag_key])
+        stretch = TimeRange(since, until, one_in=self._recent.one_in(detector))
         for signal in detector.episodes(seen, stretch, known):
             if signal.ended is not None:
                 if self._signals.end(signal):
                     yield signal
                 continue
-            offsets = self._recent.offsets(self._manifests, signal, detector.reads)
+            offsets = find_offsets(self._storage, self._manifests, signal, detector.reads)
             full = signal.model_copy(update={"evidence": signal.evidence.model_copy(update={"offsets": offsets})})
             if isinstance(detector, MissingTelemetry):
                 full = detector.with_relay_backlog(full, self._relay_backlog())

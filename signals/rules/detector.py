@@ -7,7 +7,7 @@ A detector judges one rule of a flag file on any stretch of events. Workers judg
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Generic, Literal, NamedTuple, Self, TypeVar
 
@@ -16,24 +16,27 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import Kind
+from contracts.durations import MINUTE
 from contracts.flag_files import RollbackRule
 from contracts.flags import Contract
-from contracts.placement import murmur2_partition
 from contracts.times import format_time
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Scope, Signal, signal_id
-from signals.statistics.windows import STEP, Floats, Observations, together
-from sinks.formats.arrays import Booleans, Coded, Integers, times
+from signals.statistics.windows import NEVER, STEP
+from sinks.formats.arrays import Booleans, Integers, times
 from sinks.query.sql_text import literal
+from sinks.unit_values.observations import Floats, Observations, together
+from sinks.unit_values.observing import observe_rows
 
 WATCHED: Final = [
     *("kind", "event_time", "record_time", "unit_id", "variation", "event", "model_route", "contract_version"),
     *("fallback_used", "failed", "cancelled", "values", "guardrail", "severity", "confirmed", "segments"),
-    "attributes",
+    *("attributes", "event_id", "checksum", "trace_id", "assignment_unit"),
+    *("prompt_version", "retrieval_profile", "settings"),
 ]
 """The columns of events that detectors read, as in `contracts.columns.EVENT`."""
 
-HASHES: Final = 2**31
-"""Of units."""
+WAITED: Final = "waited_minutes"
+"""Among the numbers of a signal: how long after their entry units counted, if not at once."""
 
 LEAST_UNITS: Final = 100
 """In a sample, before it shows how many units a rule has."""
@@ -60,7 +63,15 @@ class TimeRange(NamedTuple):
     """When the last signal of a scope has ended: what happened before counts as harmless."""
     one_in: int = 1
     """Of how many units one was seen, chosen at random."""
-    carried: Mapping[Scope, SavedState] = MappingProxyType({})
+    states: Mapping[Scope, SavedState] = MappingProxyType({})
+    known_until: int = NEVER
+    """Up to when the tables of the rule's metric are complete."""
+
+    def state_of(self, scope: Scope) -> SavedState:
+        """Return what earlier units have shown. A scope starts over when its signal has ended."""
+        state = self.states.get(scope, SavedState(0))
+        restart = self.after.get(scope, 0)
+        return SavedState(restart) if restart > state.through else state
 
     def ends(self, step: int = STEP) -> Integers:
         """Return the ends of the windows."""
@@ -103,6 +114,10 @@ class Watch:
     segment: str | None = None
     curve: Floats | None = None
     """What a chart shows, if that is none of the numbers."""
+    describe: Callable[[int, int], Mapping[str, float]] | None = None
+    """Returns further numbers of the window with this start and end, which only a signal needs."""
+    state: SavedState | None = None
+    """What is settled after the last window."""
 
     @property
     def scope(self) -> Scope:
@@ -115,9 +130,11 @@ class Watch:
 
     def signal(self, window: int) -> Signal:
         """Return the signal that the rule raises if it fires in the window with this number."""
-        numbers = {name: float(values[window]) for name, values in self.numbers.items()}
-        numbers = {name: value for name, value in numbers.items() if not math.isnan(value)}
         since, until = int(self.since[window]), int(self.until[window])
+        numbers = {name: float(values[window]) for name, values in self.numbers.items()}
+        if self.describe:
+            numbers |= self.describe(since, until)
+        numbers = {name: value for name, value in numbers.items() if math.isfinite(value)}
         return self.detector.signal(self.variation, since, until, numbers, self.segment)
 
 
@@ -129,6 +146,8 @@ class Detector(ABC, Generic[Rule]):
     name: str
     """Of the rule."""
     rule: Rule
+    other_tests: frozenset[str] = field(default=frozenset(), compare=False)
+    """The versions of the flag file that tested something else."""
 
     kind: ClassVar[RuleKind]
     reads: ClassVar[Kind | None] = None
@@ -151,6 +170,29 @@ class Detector(ABC, Generic[Rule]):
         rule: Any = self.rule.model_copy(update=fields)
         return replace(self, rule=rule)
 
+    @property
+    def columns(self) -> set[str]:
+        """Those of `WATCHED` that it needs."""
+        return {
+            "kind",
+            "event_time",
+            "record_time",
+            "unit_id",
+            "variation",
+            "values",
+            "guardrail",
+            "severity",
+            "confirmed",
+        }
+
+    def number_of(self, variation: str | None) -> int:
+        """Return the number of a variation in observations."""
+        return sorted(self.contract.variations).index(str(variation))
+
+    def shrink(self, seen: Observations, now: int) -> Observations:  # noqa: ARG002
+        """Return the events without those that matter least, when there are too many."""
+        return seen
+
     def scope(self, variation: str | None, segment: str | None = None) -> Scope:
         return Scope(self.contract.flag_key, self.name, variation, segment)
 
@@ -163,17 +205,17 @@ class Detector(ABC, Generic[Rule]):
     def observe(self, events: pa.Table) -> Observations:
         """Return what the rule needs of the events of its flag; the columns are `WATCHED`."""
 
-    def sightings_without_flag(self, events: pa.Table) -> Observations:  # noqa: ARG002
-        """Return what the rule needs of rows of `unit_events`, with those of the `WATCHED` columns that they have."""
+    def observe_without_flag(self, events: pa.Table) -> Observations:  # noqa: ARG002
+        """Return what the rule needs of rows of `unit_events`."""
         return together([])
 
     @abstractmethod
     def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
         """Yield what the rule sees of each variation, or of the whole flag."""
 
-    @abstractmethod
-    def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
+    def misfits(self, events: pa.Table, units: int) -> Iterator[str]:  # noqa: ARG002
         """Yield why the rule cannot work with the traffic of its flag, of which this is a sample with so many units."""
+        yield from ()
 
     @abstractmethod
     def summary(self, signal: Signal) -> str:
@@ -229,11 +271,18 @@ class Detector(ABC, Generic[Rule]):
         )
         return signal.model_copy(update={"summary": self.summary(signal)})
 
-    def episodes(self, seen: Observations, stretch: TimeRange, known: Mapping[Scope, Signal]) -> Iterator[Signal]:
+    def episodes(
+        self,
+        seen: Observations,
+        stretch: TimeRange,
+        known: Mapping[Scope, Signal],
+        settled: dict[Scope, SavedState] | None = None,
+    ) -> Iterator[Signal]:
         """Yield each signal when it is raised, and once more when it has ended.
 
         `known` has the last signal of each scope. While one is open, its scope has no other. Once it has ended, what
-        was harmful before does not raise the next one, so the rule is judged again for this scope.
+        was harmful before does not raise the next one, so the rule is judged again for this scope. `settled`
+        receives the states from which a later time range can go on.
         """
         newest, ended = dict(known), None
         while ended is None or ended:
@@ -242,6 +291,8 @@ class Detector(ABC, Generic[Rule]):
             for watch in self.watch(seen, stretch._replace(after=after)):
                 if again is not None and watch.scope not in again:
                     continue
+                if settled is not None and watch.state:
+                    settled[watch.scope] = watch.state
                 signal = newest.get(watch.scope)
                 if signal is None or signal.ended is not None:
                     begins = watch.first(watch.closeness >= 1, signal.ended if signal else None)
@@ -259,19 +310,16 @@ class Detector(ABC, Generic[Rule]):
         self, events: pa.Table, value: Floats | None = None, time: Integers | None = None
     ) -> Observations:
         """Return events with these values, or 1, and times, without those whose variation the flag file lacks."""
-        places = {name: place for place, name in enumerate(sorted(self.contract.variations))}
-        seen = Observations(
-            time=times(events["event_time"]) if time is None else time,
-            unit=hashes(events["unit_id"]),
-            variation=Coded.of(events["variation"]).numbers(lambda name: places.get(name, -1)),
-            value=np.ones(len(events)) if value is None else value,
-        )
+        seen = observe_rows(self.contract, events)
+        seen.value = np.ones(len(events)) if value is None else value
+        if time is not None:
+            seen.time = time
         return seen.at(seen.variation >= 0)
 
 
-def hashes(unit_ids: pa.ChunkedArray) -> Integers:
-    """Return the numbers that stand for units in sightings."""
-    return murmur2_partition(unit_ids.combine_chunks(), HASHES).astype(np.int64)
+def waited(length: int) -> dict[str, float]:
+    """Return the number that says so if units counted only some µs after their entry."""
+    return {WAITED: length / MINUTE} if length else {}
 
 
 def published_at(events: pa.Table) -> Integers:
@@ -279,14 +327,18 @@ def published_at(events: pa.Table) -> Integers:
     return np.maximum(times(pc.coalesce(events["record_time"], events["event_time"])), times(events["event_time"]))
 
 
-def events_of(signal: Signal, which: str, before: int = 0) -> str:
-    """Return the condition for the events of the signal's window, or of one that begins `before` µs earlier, in SQL."""
-    since, until = (format_time(time) for time in (signal.evidence.since - before, signal.evidence.until))
-    return (
-        f"flag_key = {literal(signal.flag_key)} AND {which}\n    AND event_time >= '{since}' AND event_time < '{until}'"
-    )
+def events_of(signal: Signal, which: str, before: int = 0, after: int = 0) -> str:
+    """Return the condition for the events of the signal's window, with so many µs before and after it, in SQL."""
+    return f"flag_key = {literal(signal.flag_key)} AND {which}\n    AND {during(signal, before, after)}"
+
+
+def during(signal: Signal, before: int = 0, after: int = 0) -> str:
+    """Return the condition for the time of the signal's window, with so many µs before and after it, in SQL."""
+    since, until = signal.evidence.since - before, signal.evidence.until + after
+    return f"event_time >= '{format_time(since)}' AND event_time < '{format_time(until)}'"
 
 
 def by_variation(units: str, value: str) -> str:
     """Return a query for the number of units in each variation, and a value; `units` is the start that defines them."""
-    return f"{units}\nSELECT variation, count(*) AS units, {value}\nFROM units GROUP BY variation ORDER BY variation"
+    columns = f"variation, count(DISTINCT unit_id) AS units, {value}"
+    return f"{units}\nSELECT {columns}\nFROM units GROUP BY variation ORDER BY variation"

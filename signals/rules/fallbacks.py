@@ -9,26 +9,38 @@ name than planned counts only if:
 Events that were read under another version of the flag file need the latter, since their route may have been another.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from enum import IntEnum
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
+from contracts.figures import percent
 from contracts.flag_files import FallbackRule
-from contracts.flags import Contract, Route
-from signals.rules.detector import TimeRange, Watch, events_of
-from signals.rules.thresholds import MarkedExposures, is_set
+from contracts.flags import Contract, Metric, Route
+from contracts.route_settings import STEP_MODELS, step_models
+from signals.rules.detector import TimeRange, Watch, during
+from signals.rules.requests import RequestThreshold, is_set
 from signals.signal import Signal
-from signals.statistics.windows import Observations
+from signals.statistics.windows import NEVER
 from sinks.formats.arrays import Booleans, Coded
 from sinks.query.sql_text import literal
+from sinks.unit_values.observations import Observations
+from sinks.unit_values.sliding import SlidingUnits
 
 _ANSWERED: Final = "failed IS NOT TRUE AND cancelled IS NOT TRUE"
 _OTHER_MODELS: Final = "other_models"
+_CLASSIFIED: Final = ("variation", "model_route", "settings", "contract_version")
+
+_UNITS: Final = """\
+units AS (
+  SELECT variation, unit_id, (bool_or({fell_back}) IS TRUE)::DOUBLE AS value
+  FROM attempts
+  WHERE {span}
+  GROUP BY variation, unit_id
+)"""
 
 
 class _Answer(IntEnum):
@@ -41,37 +53,42 @@ class _Answer(IntEnum):
     UNKNOWN_NAME = 4
 
 
-class Fallbacks(MarkedExposures[FallbackRule]):
+class Fallbacks(RequestThreshold[FallbackRule]):
     """Compares the share of units that got a fallback with what is allowed."""
 
     kind = "fallbacks"
-    column = "fallback_used"
     title = "Units that got a fallback"
-    have = "got a fallback"
+    metric = Metric("fallback", "", "fallback_used", "proportion", "any", NEVER, "decrease")
 
-    def observe(self, events: pa.Table) -> Observations:
-        exposures = events.filter(pc.equal(events["kind"], "exposure"))
-        variation = Coded.of(exposures["variation"])
-        calls = variation.paired(Coded.of(exposures["model_route"]), Coded.of(exposures["contract_version"]))
+    @property
+    def columns(self) -> set[str]:
+        return super().columns | {"contract_version"}
 
-        answers = calls.numbers(self._classify)
+    def complete(self, attempts: Observations, exposures: pa.Table) -> Observations:
+        variation, *others = (Coded.of(exposures[name]) for name in _CLASSIFIED)
+        answers = variation.paired(*others).numbers(self._classify)
         answers[~is_answered(exposures)] = _Answer.NONE
         answers[is_set(exposures["fallback_used"])] = _Answer.FALLBACK
-        return self.as_observations(exposures, answers.astype(float))
+        return replace(attempts, value=answers.astype(float))
+
+    def units(self, seen: Observations, since: int) -> SlidingUnits:
+        fell_back = self._is_other_model(seen) | (seen.value == _Answer.FALLBACK)
+        attempts = self.attempts(replace(seen, value=fell_back.astype(float)), since)
+        return SlidingUnits.of_readings(self.metric, attempts.by_unit())
 
     def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
-        is_other = self._is_other_model(seen)
-        fell_back = is_other | (seen.value == _Answer.FALLBACK)
-        others = seen.at(is_other)
-
-        watches = super().watch(replace(seen, value=fell_back.astype(float)), stretch)
-        for place, watch in enumerate(watches):
+        others = seen.at(self._is_other_model(seen))
+        for place, watch in enumerate(super().watch(seen, stretch)):
             times = np.sort(others.time[others.variation == place])
             if not len(times):
                 yield watch
                 continue
             calls = np.searchsorted(times, watch.until) - np.searchsorted(times, watch.since)
             yield replace(watch, numbers={**watch.numbers, _OTHER_MODELS: calls.astype(float) * stretch.one_in})
+
+    def finding(self, signal: Signal) -> str:
+        units = f"{percent(signal.evidence.numbers['share'])} of {self.name_units(signal)}"
+        return f"{units} got a fallback{self.name_latest_share(signal)}; the threshold is {percent(self.bound)}"
 
     def summary(self, signal: Signal) -> str:
         summary = super().summary(signal)
@@ -89,32 +106,36 @@ class Fallbacks(MarkedExposures[FallbackRule]):
             is_other |= is_unknown & (seen.time >= first_match[seen.variation])
         return is_other
 
-    def condition(self, signal: Signal) -> str:
+    def units_sql(self, signal: Signal) -> str:
+        return _UNITS.format(fell_back=self._condition(signal), span=during(signal))
+
+    def _condition(self, signal: Signal) -> str:
         """Return the same rule in SQL, with the model names of the signal's variation."""
         variation = signal.variation or ""
         route = self.contract.variations.get(variation, Route())
         if not signal.evidence.numbers.get(_OTHER_MODELS) or route.model_pattern is None:
-            return self.column
+            return "fallback_used"
 
         answered = f"variation = {literal(variation)} AND {_ANSWERED} AND model_route IS NOT NULL"
-        is_planned = _runs(route)
-        earlier = events_of(signal, f"{answered} AND NOT fallback_used AND {is_planned}", before=self.reach)
-        first_match = f"SELECT min(event_time) FROM all_events WHERE {earlier}"  # noqa: S608 - `literal` escapes
+        is_planned = f"list_bool_and({_match_models([route])})"
+        first_match = f"SELECT min(event_time) FROM attempts WHERE {answered} AND NOT fallback_used AND {is_planned}"  # noqa: S608 - `literal` escapes
 
-        is_known = " OR ".join(dict.fromkeys(map(_runs, _named_routes(self.contract))))
+        others = [other for other in _named_routes(self.contract) if other.model_pattern != route.model_pattern]
+        is_known = f"list_bool_or({_match_models(others)})"
         is_certain = f"contract_version = {literal(self.contract.version)} AND ({is_known})"
         return (
             f"fallback_used OR ({answered} AND NOT {is_planned}\n"
             f"    AND ({is_certain}\n    OR event_time >= ({first_match})))"
         )
 
-    def _classify(self, variation: str, model: str | None, version: str | None) -> int:
+    def _classify(self, variation: str, model: str | None, settings: str | None, version: str | None) -> int:
         route = self.contract.variations.get(variation)
         if route is None or model is None:
             return _Answer.NONE
-        if route.accepts_model(model):
+        others = [name for name in (model, *step_models(settings)) if not route.accepts_model(name)]
+        if not others:
             return _Answer.PLANNED
-        if version == self.contract.version and is_familiar(self.contract, model):
+        if version == self.contract.version and any(is_familiar(self.contract, name) for name in others):
             return _Answer.OTHER_MODEL
         return _Answer.UNKNOWN_NAME
 
@@ -133,5 +154,8 @@ def _named_routes(contract: Contract) -> list[Route]:
     return [route for route in contract.variations.values() if route.model_pattern]
 
 
-def _runs(route: Route) -> str:
-    return f"regexp_full_match(model_route, {literal(route.model_pattern or '')})"
+def _match_models(routes: Iterable[Route]) -> str:
+    """Return a list in SQL that says of each model of an exposure whether it is one of these routes'."""
+    pattern = "|".join(route.model_pattern or "" for route in routes)
+    models = f"string_split(concat_ws(',', model_route, nullif(settings ->> '{STEP_MODELS}', '')), ',')"
+    return f"[regexp_full_match(trim(model), {literal(pattern)}) FOR model IN {models}]"

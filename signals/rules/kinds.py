@@ -16,16 +16,17 @@ from contracts.flags import Contract
 from signals.rules.comparison import Comparison
 from signals.rules.detector import Detector
 from signals.rules.fallbacks import Fallbacks
+from signals.rules.metric_threshold import MetricThreshold
 from signals.rules.missing_telemetry import MissingTelemetry
+from signals.rules.requests import Failures
 from signals.rules.segment_harm import SegmentHarm
 from signals.rules.severe_issue import SevereIssue
-from signals.rules.thresholds import Failures, MetricBound
 
 KINDS: Final[Mapping[type, type[Detector[Any]]]] = {
     GuardrailRule: SevereIssue,
     TelemetryRule: MissingTelemetry,
     ComparisonRule: Comparison,
-    MetricRule: MetricBound,
+    MetricRule: MetricThreshold,
     FallbackRule: Fallbacks,
     FailureRule: Failures,
     SegmentRule: SegmentHarm,

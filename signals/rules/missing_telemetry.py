@@ -13,11 +13,12 @@ import pyarrow.compute as pc
 from contracts.durations import DAY, MINUTE
 from contracts.figures import duration
 from contracts.flag_files import State, TelemetryRule
-from signals.rules.detector import HASHES, LEAST_UNITS, Detector, Scale, TimeRange, Watch, events_of, published_at
+from signals.rules.detector import LEAST_UNITS, Detector, Scale, TimeRange, Watch, events_of, published_at
 from signals.signal import Signal
-from signals.statistics.windows import STEP, Floats, Observations, together, without_outliers
+from signals.statistics.windows import STEP, without_outliers
 from sinks.formats.arrays import Booleans, Integers, times
 from sinks.population.silences import SURELY_SOME, has_stopped, is_next_to_none
+from sinks.unit_values.observations import HASHES, Floats, Observations, together
 
 TELEMETRY: Final = ("exposure", "outcome")
 """The kinds of events that keep coming while a flag is in use."""

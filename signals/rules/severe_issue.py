@@ -18,10 +18,11 @@ from contracts.times import format_time
 from signals.rules.detector import Detector, Scale, TimeRange, Watch, published_at
 from signals.signal import OffsetRange, Signal
 from signals.statistics.rollbacks import REACH, restarts
-from signals.statistics.windows import STEP, Floats, Observations, counted, together
+from signals.statistics.windows import STEP, counted
 from signals.store import QUIET
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
 from sinks.query.sql_text import literal
+from sinks.unit_values.observations import Floats, Observations, together
 
 _READ: Final = [
     *("flag_key", "event_time", "record_time", "variation", "topic", "offset"),
@@ -89,8 +90,8 @@ class SevereIssue(Detector[GuardrailRule]):
         windows = stretch.ends()
         names = sorted(self.contract.variations)
         reported = seen.at(seen.value > 0)
-        reports = counted(reported, reported.time + STEP, None, len(names), windows)
-        lately = counted(reported, reported.time + QUIET, None, len(names), windows)
+        reports = counted(reported, reported.time + STEP, len(names), windows)
+        lately = counted(reported, reported.time + QUIET, len(names), windows)
         for place, name in enumerate(names):
             is_over = partial(_is_over, seen, place, lately[place], windows)
             yield Watch(self, name, windows - STEP, windows, reports[place], {"events": reports[place]}, is_over)

@@ -8,9 +8,10 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
-from signals.statistics.windows import STEP, Floats, Observations, by_unit, counted, units_seen
-from sinks.formats.arrays import Booleans, Integers
+from signals.statistics.windows import NEVER, STEP, counted
+from sinks.formats.arrays import Booleans, Integers, is_first
 from sinks.population.silences import has_stopped
+from sinks.unit_values.observations import Floats, Observations
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 """The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""
@@ -36,7 +37,7 @@ _RESTARTED: Final = 3
 
 def is_rolled_back(seen: Observations, variation: int, windows: Integers) -> Booleans:
     """Return at the end of which windows the variation has stopped getting units."""
-    seen = by_unit(seen.at((seen.time >= windows[0] - REACH) & (seen.time < windows[-1])))
+    seen = seen.at((seen.time >= windows[0] - REACH) & (seen.time < windows[-1])).by_unit().by_variation()
     return _is_reassigned(seen, variation, windows) | _is_switched_off(seen, variation, windows)
 
 
@@ -90,4 +91,5 @@ def _is_switched_off(seen: Observations, variation: int, windows: Integers) -> B
 def _count_units(seen: Observations, variation: int, length: int, windows: Integers) -> Floats:
     """Return the distinct units by variation, including this one, and by window."""
     variations = int(seen.variation.max(initial=variation)) + 1
-    return counted(*units_seen(seen, length, "last"), None, variations, windows)
+    next_event = np.roll(np.where(is_first(seen.unit, seen.variation), NEVER, seen.time), -1)
+    return counted(seen, np.minimum(seen.time + length, next_event), variations, windows)

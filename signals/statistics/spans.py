@@ -4,18 +4,18 @@ Each window is judged together with shorter and longer spans that end with it. T
 the time. The longer ones find harm at night, when there are few units, and rates that drift slowly.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.aggregates import Aggregate
 from contracts.durations import HOUR, MINUTE
 from signals.signal import Signal
-from signals.statistics.windows import Floats, Observations, counted, surprise, units_seen
+from signals.statistics.windows import surprise
 from sinks.formats.arrays import Booleans, Integers
 from sinks.population.silences import has_stopped
+from sinks.unit_values.observations import Floats
 
 _SURPRISE: Final = 6.0
 """A rate is not chance if so many affected units, or more, have a probability of 10 to the power of -6."""
@@ -32,7 +32,7 @@ _RECENT: Final = 3
 _LONGER: Final = 4
 """By how much each longer span exceeds the one before."""
 
-_LONGEST: Final = 6 * HOUR
+LONGEST_SPAN: Final = 6 * HOUR
 """µs that longer spans have at most; the window of a rule itself may be longer."""
 
 _SURELY: Final = 2.0
@@ -49,6 +49,14 @@ _UNSEEN: Final = 100.0
 
 _MOST_RATIO: Final = 3.0
 """A mean counts as at most this many times its bound, so that a single extreme value never decides."""
+
+_MOST_CALLS: Final = 20
+"""In a test, a unit weighs at most as much as so many calls, so that one script neither hides harm nor fakes it."""
+
+_FEW_UNITS: Final = 5
+"""So few units count as one trial each, however alike their shares are."""
+
+_ROUNDING: Final = 1e-6
 
 
 class Look(NamedTuple):
@@ -71,7 +79,10 @@ class Spans:
     """µs, by span."""
     units: Floats
     total: Floats
-    """Affected units, or the sum of the metric."""
+    """The rate times the units."""
+    trials: Floats
+    hits: Floats
+    """What the binomial test of a share counts."""
     mean: Floats | None = None
     """The mean, with as many rare values as they usually are; None for shares."""
     noise: Floats | None = None
@@ -94,11 +105,11 @@ class Spans:
         """
         drop = np.zeros_like(self.units)
         if self.mean is None:
-            shares = np.clip(self.rate, 1e-9, 1 - 1e-9)
+            shares = np.clip(self.hits / np.maximum(self.trials, 1), 1e-9, 1 - 1e-9)
             short = shares[:-1]
             long = shares[1:]
             divergence = short * np.log10(short / long) + (1 - short) * np.log10((1 - short) / (1 - long))
-            drop[:-1] = np.where(short < long, self.units[:-1] * divergence, 0)
+            drop[:-1] = np.where(short < long, self.trials[:-1] * divergence, 0)
         return drop
 
     def surprise(self, true: float, *, is_above: bool) -> Floats:
@@ -107,8 +118,8 @@ class Spans:
         For a mean, that is the tail of a gamma distribution with this mean and its noise.
         """
         if self.mean is None or self.noise is None:
-            affected = self.total if is_above else self.units - self.total
-            return surprise(self.units, affected, true if is_above else 1 - true)
+            affected = self.hits if is_above else self.trials - self.hits
+            return surprise(self.trials, affected, true if is_above else 1 - true)
         with np.errstate(divide="ignore", invalid="ignore"):
             found, noise = self.mean, np.maximum(self.noise, 1e-300)
             ratio = np.clip(found / true, 1 / _MOST_RATIO, _MOST_RATIO) if true > 0 else np.ones_like(found)
@@ -135,12 +146,12 @@ class Rates:
     bound: float
     is_upper: bool
 
-    def is_over(self, variation: int, signal: Signal) -> Booleans:
+    def is_over(self, variation: int, signal: Signal, shortest: int = 0) -> Booleans:
         """Return in which windows the harm of a signal is over.
 
         It is if nobody is assigned to the variation any more, or if a span is within the bound, and that would be as
         unlikely with the harm of the signal as the signal was without it. A signal records only the beginning of its
-        harm, so an equally clear drop from the time just before counts too.
+        harm, so an equally clear drop from the time just before counts too. Spans below `shortest` µs show no recovery.
         """
         spans, lengths, numbers = self.spans, self.spans.lengths[:, np.newaxis], signal.evidence.numbers
         worst = max if self.is_upper else min
@@ -149,17 +160,17 @@ class Rates:
         is_over = rate <= self.bound if self.is_upper else rate >= self.bound
         recovery = np.maximum(spans.surprise(harm, is_above=not self.is_upper), spans.drop())
         is_over &= (recovery >= spans.needed + _SURELY)[:, variation]
-        is_over &= (units > 0) & (self.windows - lengths >= signal.time)
+        is_over &= (units > 0) & (lengths >= shortest) & (self.windows - lengths >= signal.time)
         before = np.diff(units, axis=0) * lengths[:-1] / np.diff(lengths, axis=0)  # in the rest of the next longer span
         is_over[:-1] |= has_stopped(before, units[:-1])
         is_over[-1] |= (units[-1] == 0) & (lengths[-1] >= _LONG)
         return np.any(is_over & self.is_judged[:, 0], axis=0)  # type: ignore[no-any-return]
 
 
-def spans(window: int, *, is_brief: bool = False) -> Sequence[int]:
-    """Return the lengths of time that a rule with this window looks at, in µs, ascending; without the longer ones."""
+def spans(window: int, longest: int = LONGEST_SPAN) -> list[int]:
+    """Return the lengths of time that a rule with this window looks at, in µs, ascending."""
     lengths = [window // _RECENT, window]
-    while not is_brief and lengths[-1] * _LONGER <= _LONGEST:
+    while lengths[-1] * _LONGER <= longest:
         lengths.append(lengths[-1] * _LONGER)
     return lengths
 
@@ -195,49 +206,53 @@ def judged(found: Spans, bound: float, look: Look, *, is_upper: bool = True) -> 
     return Rates(closeness, found.lengths[shown], numbers, telling, found, is_judged, look.windows, bound, is_upper)
 
 
-def shares(
-    seen: Observations,
-    aggregate: Aggregate,
-    look: Look,
-    affects: Callable[[Floats], Booleans] = lambda value: value > 0,
-) -> Spans:
-    """Return how many units are affected by their aggregate, in each span."""
-    return Spans(
-        np.array(look.lengths), *_counted(seen, aggregate, look, lambda value: (None, affects(value).astype(float)))
-    )
+def share_terms(affected: Floats, size: Floats) -> list[Floats]:
+    """Return what each unit adds to `share_spans`, given its size and how much of it is affected."""
+    weight = np.minimum(size, _MOST_CALLS)
+    hits = affected / np.maximum(size, 1) * weight
+    return [np.sign(size), size, affected, weight, hits, weight**2, hits * weight, hits**2]
 
 
-def means(seen: Observations, aggregate: Aggregate, bound: float, look: Look) -> Spans:
-    """Return the mean of the units' aggregates in each span; values far above the bound are rare."""
+def share_spans(lengths: Integers, sums: Floats) -> Spans:
+    """Return the share of each span, given the sums of `share_terms`.
 
-    def weights(value: Floats) -> Sequence[Floats | None]:
-        is_rare = np.abs(value) > _RARE * abs(bound) if bound else np.zeros(len(value), bool)
-        usual, rare = (np.where(which, value, 0.0) for which in (~is_rare, is_rare))
-        return None, usual, usual**2, rare, rare**2
+    The calls of a unit resemble each other. So the test has as many trials as would give the variance between the
+    units: one per unit if each is affected wholly or not at all. Few units say little about that variance.
+    """
+    units, size, affected, weight, hits, weight_squares, products, hit_squares = sums
+    share = np.clip(hits / np.maximum(weight, 1), 0, 1)
+    residuals = np.maximum(hit_squares - 2 * share * products + share**2 * weight_squares, 0)
+    greatest = share * (1 - share) * weight_squares
+    resemblance = np.divide(residuals, greatest, out=np.ones_like(share), where=greatest > _ROUNDING)
+    resemblance = np.minimum(resemblance + _FEW_UNITS / np.maximum(units, 1), 1)
 
-    return mean_spans(np.array(look.lengths), _counted(seen, aggregate, look, weights))
+    trials = weight**2 / np.maximum(weight_squares, 1) / resemblance
+    total = np.round(affected * units / np.maximum(size, 1), 9) + 0.0  # without the rounding errors of running sums
+    return Spans(lengths, units, total, trials, share * trials)
+
+
+def mean_terms(total: Floats, size: Floats, bound: float) -> list[Floats]:
+    """Return what each unit adds to `mean_spans`, given its size and total. Values far above the bound are rare."""
+    weight = np.minimum(size, _MOST_CALLS)
+    value = total / np.maximum(size, 1)
+    is_rare = (np.abs(value) > _RARE * abs(bound)) & (bound != 0)
+    usual, rare = value * weight * ~is_rare, value * weight * is_rare
+    return [np.sign(size), size, total, weight, usual, usual**2, rare, rare**2]
 
 
 def mean_spans(lengths: Integers, sums: Floats) -> Spans:
-    """Return the mean of each span, given its units, and the sum and sum of squares of their usual and rare values.
+    """Return the mean of each span, given the sums of `mean_terms`.
 
     A short span has too few rare values, or too many, by chance. So they count as often as in the longest span, and as
     many times the usual ones as there: if every call costs twice as much, the rare ones do as well.
     """
-    units, usual, usual_squares, rare, rare_squares = sums
-    many, all_usual, all_rare, count = np.maximum(units[-1], 1), usual[-1], rare[-1], np.maximum(units, 1)
+    units, size, total, weight, usual, usual_squares, rare, rare_squares = sums
+    count = np.maximum(weight, 1)
+    many, all_usual, all_rare = count[-1], usual[-1], rare[-1]
     noise = (rare_squares[-1] + (_UNSEEN * (all_usual + all_rare) / many) ** 2) / many**2
     with_usual = np.clip(all_rare / np.where(all_usual == 0, np.inf, all_usual), 0, 1)
+
     mean = (1 + with_usual) * usual / count + (all_rare - with_usual * all_usual) / many
-    return Spans(lengths, units, usual + rare, mean, (1 + with_usual) ** 2 * usual_squares / count**2 + noise)
-
-
-def _counted(
-    seen: Observations, aggregate: Aggregate, look: Look, weights: Callable[[Floats], Sequence[Floats | None]]
-) -> Floats:
-    """Return the sum of each weight that units have by their aggregate, in each span; None counts units."""
-    found = []
-    for length in look.lengths:
-        latest, until = units_seen(seen, length, aggregate)
-        found.append([counted(latest, until, each, look.variations, look.windows) for each in weights(latest.value)])
-    return np.array(found).swapaxes(0, 1)
+    noise = noise + (1 + with_usual) ** 2 * usual_squares / count**2
+    total = total * units / np.maximum(size, 1)
+    return Spans(lengths, units, total, units, total, mean, noise)

@@ -11,8 +11,8 @@ import numpy as np
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Signal
 from signals.statistics.spans import Rates
-from signals.statistics.windows import Floats
 from sinks.formats.arrays import Booleans
+from sinks.unit_values.observations import Floats
 
 _CLEARLY: Final = 3.5
 """The z-score from which a target is healthier although it breaks the threshold too."""
@@ -65,10 +65,10 @@ class Target:
     def _lead(self) -> Floats:
         """Return the z-score by which the target is better, by span and window."""
         spans, both = self.rates.spans, [self.variation, self.target]
-        units = spans.units[:, both]
+        units = spans.trials[:, both]
         if spans.mean is None or spans.noise is None:
-            pooled = spans.total[:, both].sum(axis=1) / np.maximum(units.sum(axis=1), 1)
-            rate = spans.rate
+            pooled = spans.hits[:, both].sum(axis=1) / np.maximum(units.sum(axis=1), 1)
+            rate = spans.hits / np.maximum(spans.trials, 1)
             variance = pooled * (1 - pooled) * (1 / np.maximum(units, 1)).sum(axis=1)
         else:
             rate = spans.mean

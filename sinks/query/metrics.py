@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, assert_never
+from typing import Final
 
-from contracts.aggregates import Aggregate, traits
+from contracts.aggregates import traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from sinks.query.conditions import in_entries, in_map, meets
 from sinks.unit_values.aggregating import aggregate_sql, as_counted_sql
@@ -99,38 +99,6 @@ def needs_every_value(metric: Metric) -> bool:
 
 def _reads_every_value(metric: Metric) -> bool:
     return traits(metric.aggregate).reads_values and not traits(metric.aggregate).is_ordered
-
-
-def aggregated(aggregate: Aggregate, value: str, tiebreak: str) -> str:
-    """Return the aggregate of a column, without rows that have no value.
-
-    `tiebreak` orders rows of the same time, and must not favour a value.
-    """
-    match aggregate:
-        case "last" | "first":
-            order = f"row(event_time, {tiebreak})"
-            sql = f"{'arg_max' if aggregate == 'last' else 'arg_min'}({value}, {order})"
-        case "any" | "happened":
-            sql = f"max(({value} > 0)::DOUBLE)"
-        case "all":
-            sql = f"min(({value} > 0)::DOUBLE)"
-        case "sum" | "max" | "min":
-            sql = f"{aggregate}({value})"
-        case "count":
-            sql = f"sum(({value} IS NOT NULL)::DOUBLE)"
-        case "mean":
-            sql = f"avg({value})"
-        case _:
-            assert_never(aggregate)
-    return sql
-
-
-def as_counted(metric: Metric, value: str) -> str:
-    """Return a unit's aggregate as its metric counts it: for a proportion, what is below 0 is no, and above 1 yes."""
-    if metric.kind != "proportion":
-        return value
-    # DuckDB's `greatest` would turn NULL into 0.
-    return f"CASE WHEN {value} < 0 THEN 0 WHEN {value} > 1 THEN 1 ELSE {value} END"
 
 
 def names_alone(unit_events: str) -> str:

@@ -74,7 +74,9 @@ SELECT unit_id, variation, kind = 'outcome', event_time, copy, epoch_us(event_ti
     , {{ event_reading(column, has_maps=false) }}
     {% endfor %}
 FROM source.records
-WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' AND dated_at >= {{ since }}
+WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure'
+{% if since %}
+    AND dated_at >= {{ since }}
 UNION ALL
 -- A fact stands in for its deleted events.
 SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_start), 0, 0
@@ -84,7 +86,13 @@ SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_st
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}
+{% endif %}
 {% endmacro %}
+
+{# Whether a row of `readings` counts. One that is `within` µs or more apart from the copy before is another event. #}
+{% macro is_first_copy(within) -%}
+(abs(epoch_us(event_time) - epoch_us(lag(event_time) OVER (PARTITION BY unit_id, copy ORDER BY arrival, checksum))) < {{ within }}) IS NOT TRUE
+{%- endmacro %}
 
 {# The events without a flag that the metrics of a source read. #}
 {% macro flagless_events(source) -%}

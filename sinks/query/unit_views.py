@@ -6,7 +6,6 @@ events came that its fact lacks: late ones, and those without a flag.
 
 from collections.abc import Collection, Mapping, Sequence
 
-from contracts.aggregates import traits
 from contracts.flags import Contract, Metric
 from sinks.query.metrics import EventName, sources_of
 from sinks.query.templates import render
@@ -17,20 +16,12 @@ def units_query(
     versions: Sequence[Contract],
     metrics: Mapping[str, Metric],
     by_unit: Collection[EventName] | None = (),
-    *,
-    so_far: bool = False,
 ) -> str:
     """Return the query of a flag, given all versions of its contract, and its metrics by column.
 
-    `by_unit` are the events that may name no flag; None if any may. With `so_far`, a metric has a value from its first
-    event on, if further events only correct it.
+    `by_unit` are the events that may name no flag; None if any may.
     """
     sources = sources_of(metrics, versions, by_unit)
     by_title = {column.title: (column, source) for source in sources for column in source.columns}
-    provisional = [title for title, metric in metrics.items() if so_far and _only_corrects(metric)]
     columns = [by_title[title] for title in metrics]
-    return render("query/units.sql", flag_key=flag_key, sources=sources, columns=columns, provisional=provisional)
-
-
-def _only_corrects(metric: Metric) -> bool:
-    return metric.missing is None and not traits(metric.aggregate).grows
+    return render("query/units.sql", flag_key=flag_key, sources=sources, columns=columns)

@@ -160,9 +160,6 @@ SELECT
     entered_at AS window_start,
     coalesce(answered OR has_outcome, false) AS answered,
     {% for column, source in columns %}
-    {% if column.title in provisional %}
-    {{ column.counted }} AS {{ column.title | quoted }},
-    {% else %}
     -- A unit has a value once the metric's own window has ended: early answers are not like late ones.
     CASE
         WHEN entered_at + INTERVAL {{ column.metric.window_us }} MICROSECOND
@@ -176,7 +173,6 @@ SELECT
         {% endif %}
         THEN coalesce({{ column.counted }}, {{ "NULL" if column.metric.missing is none else column.metric.missing }})
     END AS {{ column.title | quoted }},
-    {% endif %}
     {% endfor %}
     fallbacks > 0 AS fallback,
     failures > 0 AS failed,

@@ -5,14 +5,12 @@ import threading
 
 import pytest
 
-from contracts.errors import DamagedFile
 from contracts.flags import ContractBook, load_contract
 from pipeline.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from pipeline.signaller import Signaller
 from signals.rule_progress import read_progress
 from signals.rules.segment_harm import SegmentHarm
-from signals.statistics.windows import together
 from signals.store import SignalStore
 from tests.signals.lakes import PARTITIONS, Lake
 from tests.signals.test_episodes import FALLBACKS, during
@@ -64,9 +62,9 @@ async def test_harm_is_published_while_a_segment_rule_hangs(monkeypatch: pytest.
     def hang(*_):
         started.set()
         released.wait(120)
-        return together([])
+        return ()
 
-    monkeypatch.setattr(SegmentHarm, "units", hang)
+    monkeypatch.setattr(SegmentHarm, "watch", hang)
     worker = Worker(monkeypatch)
     worker.read_until(10)
     await worker.run_until(started.is_set)
@@ -79,10 +77,12 @@ async def test_harm_is_published_while_a_segment_rule_hangs(monkeypatch: pytest.
 
 @pytest.mark.asyncio
 async def test_progress_shows_the_rule_that_fails_and_an_idle_flag_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(*_):
-        raise DamagedFile("a file is missing")
+    def fail(_detector, seen, _stretch):
+        if len(seen):
+            raise ZeroDivisionError
+        return ()
 
-    monkeypatch.setattr(SegmentHarm, "units", fail)
+    monkeypatch.setattr(SegmentHarm, "watch", fail)
     worker = Worker(monkeypatch)
     worker.read_until(10)
     await worker.signaller.finish(judges=True)

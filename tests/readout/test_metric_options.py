@@ -3,11 +3,11 @@
 import pyarrow as pa
 import pytest
 
-from contracts.durations import DAY
 from contracts.errors import ContractError
 from readout.unit.path import path_of
-from signals.readings import is_in_window, is_read_sql, readings
 from sinks.maintenance.forgetting import Forgetter
+from sinks.unit_values.observations import IGNORED
+from sinks.unit_values.observing import observe_readings
 from tests.operations.audit.auditing import audited
 from tests.readout.releases import MINUTE, SOLVED, Play, metric, row
 from tests.sinks.searching import files_with
@@ -86,12 +86,9 @@ def test_rules_read_the_same_events(play) -> None:
     events = pa.Table.from_batches(play.lab.checkpoint(writer, close=False).events)
     contract = play.contract()
     for name, units in {"escalated": ["a", "b", "c"], "top_cost": ["a", "c"]}.items():
-        rows, _ = readings(contract.metric(name), events)
-        assert events["unit_id"].take(rows).to_pylist() == units
-        query = f"SELECT unit_id FROM all_events WHERE {is_read_sql(contract.metric(name))} ORDER BY 1"  # noqa: S608
-        assert play.ask(query) == [(unit,) for unit in units]
-    ages = pa.array([DAY - 1, DAY, 3 * DAY]).to_numpy()
-    assert is_in_window(contract.metric("returns"), ages).tolist() == [False, True, False]
+        seen = observe_readings(contract, contract.metric(name), events)
+        outcomes = events.filter(pa.compute.equal(events["kind"], "outcome"))
+        assert outcomes["unit_id"].filter(pa.array(seen.value != IGNORED)).to_pylist() == units
 
 
 def test_events_without_a_flag_keep_their_texts_too(tmp_path) -> None:

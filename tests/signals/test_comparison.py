@@ -12,16 +12,16 @@ from benchmarks.comparison_alarms import FLAG, Release, detector_of, fires, hour
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from signals.backtest import backtest, read_history
-from signals.entries import ANY_VARIATION, EXPOSED, entries_of
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import RecentEvents
 from signals.explanation import explanation
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
-from signals.statistics.windows import Observations, together
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from sinks.unit_values.observations import ANY_VARIATION, EXPOSED, Observations, together
+from sinks.unit_values.timeline import Timeline
 from sinks.views import connect
 from tests.pipeline import lab
 from tests.signals.traffic import START, contract_with, events
@@ -111,10 +111,17 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
         (6 * MINUTE, 2, ANY_VARIATION, 100),  # never exposed
         (9 * MINUTE, 3, 1, EXPOSED),
     ]
-    entries = entries_of(Observations(*map(np.array, zip(*rows, strict=True))), detector_of("cost").metric)
-    everyone = entries.between(0, DAY)
-    np.testing.assert_equal(entries.values(everyone, 15 * MINUTE), [np.nan, np.nan])
-    np.testing.assert_equal(entries.values(everyone, 2 * DAY), [3, np.nan])
+    seen = Observations(*map(np.array, zip(*rows, strict=True)))
+    seen.key = seen.time
+    detector = detector_of("cost")
+    np.testing.assert_equal(values_at(2 * DAY, seen, detector.metric), [3, np.nan])
+    [watch] = detector.watch(seen, TimeRange(10 * MINUTE, 20 * MINUTE))
+    assert watch.numbers["units"].tolist() == [0, 1]
+
+
+def values_at(time, seen, metric):
+    entries = Timeline(detector_of("cost").contract, metric, seen).repeated_entries()
+    return entries.values(entries.between(0, time, [0, 1]), time).total
 
 
 def test_a_unit_that_returns_keeps_the_whole_window_of_a_retention_metric():
@@ -123,8 +130,7 @@ def test_a_unit_that_returns_keeps_the_whole_window_of_a_retention_metric():
     unit = rng().integers(0, 2**31, 100)
     visits = [(0, EXPOSED), (MINUTE, 1.0), (5 * DAY, EXPOSED), (5 * DAY + MINUTE, 1.0)]
     seen = [Observations(np.full(100, time), unit, np.zeros(100, int), np.full(100, value)) for time, value in visits]
-    entries = entries_of(together(seen), metric)
-    assert entries.values(entries.between(0, 7 * DAY), 7 * DAY).tolist() == [1] * 100
+    assert values_at(7 * DAY, together(seen), metric).tolist() == [1] * 100
 
 
 def test_only_units_that_were_assigned_at_random_are_compared():
@@ -134,7 +140,10 @@ def test_only_units_that_were_assigned_at_random_are_compared():
     exposures = events(
         kind="exposure", event="x", unit_id="u", variation="control", event_time=times, segments=segments
     )
-    assert detector.observe(pa.table(exposures)).time.tolist() == [START, START + 1]
+    assert Timeline(detector.contract, detector.metric, detector.observe(pa.table(exposures))).tested.time.tolist() == [
+        START,
+        START + 1,
+    ]
 
 
 class Workers:
@@ -219,6 +228,6 @@ def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_pat
 
 def test_the_last_of_two_outcomes_of_one_time_is_not_the_greater():
     unit, zeros = np.arange(2_000), np.zeros(2_000, np.int64)
-    seen = together([Observations(zeros + MINUTE, unit, zeros, zeros + value) for value in (EXPOSED, 0.0, 1.0)])
-    entries = entries_of(seen, replace(detector_of("solved").metric, aggregate="last"))
-    assert 0.45 < entries.values(entries.between(0, DAY), 2 * DAY).mean() < 0.55
+    outcomes = [Observations(zeros + MINUTE, unit, zeros + ANY_VARIATION, zeros + value) for value in (0.0, 1.0)]
+    seen = together([Observations(zeros + MINUTE, unit, zeros, zeros + EXPOSED), *outcomes])
+    assert 0.45 < values_at(2 * DAY, seen, detector_of("solved").metric).mean() < 0.55

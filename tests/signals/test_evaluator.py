@@ -1,23 +1,23 @@
 """The same events give the same signals, also when workers die and others take over."""
 
 import random
+from dataclasses import replace
 
 import numpy as np
 import pyarrow as pa
 import pytest
 
 from contracts.flags import Contract
-from signals.evaluation.hourly import SegmentEvaluator
+from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import RecentEvents
 from signals.evaluation.windows import Evaluator
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
-from signals.statistics.windows import Observations, together
 from signals.store import SignalStore
 from tests.signals.lakes import PARTITIONS, Lake
 from tests.signals.test_rules import HARM, RULES, harmful
-from tests.signals.traffic import MINUTE, START, contract_with, published_late, traffic
+from tests.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
 
 END = START + 46 * MINUTE
 CONTRACT = contract_with("\n".join(line for line in RULES.splitlines() if "cost" not in line))
@@ -37,12 +37,8 @@ def signals_of(
     events: pa.Table = EVENTS,
     end: int = END,
     contract: Contract = CONTRACT,
-    units: Observations = together([]),  # noqa: B008 - there are none
 ) -> list[Signal]:
-    """Return the signals of workers that die at random; their partitions then wait for the next worker.
-
-    `units` are those that a rule about segments compares.
-    """
+    """Return the signals of workers that die at random; their partitions then wait for the next worker."""
     lake, rng = Lake(events, flag_key=CONTRACT.flag_key), random.Random(seed)  # noqa: S311
     now = START
 
@@ -57,7 +53,7 @@ def signals_of(
         )
 
     evaluator = taken_over()
-    segments = SegmentEvaluator(lake.storage, SignalStore(lake.storage), units=lambda _: units)
+    comparisons = ComparisonEvaluator(lake.storage, SignalStore(lake.storage))
     while now < end:
         now += 2 * MINUTE
         for number in range(PARTITIONS):
@@ -67,8 +63,7 @@ def signals_of(
             evaluator = taken_over()
         if seed is None or rng.random() < 0.5 or now >= end:
             [*evaluator.evaluate([contract])]
-            for due in segments.due([contract], evaluator.read_through or 0):
-                [*segments.evaluate(due, evaluator.read_through)]
+            [*comparisons.evaluate([contract], evaluator.read_through or 0)]
     return SignalStore(lake.storage).all()
 
 
@@ -99,9 +94,17 @@ def test_harm_lasts_while_outcomes_are_published_late() -> None:
 def test_harm_to_a_segment_is_raised_once_at_a_full_hour() -> None:
     """None of the candidate's units was resolved on the day before, and all of control's."""
     contract = contract_with("harm: {attribute: plan, segments: [enterprise], metric: resolved, worseBy: 0.05}")
-    row = np.arange(2_000)
-    units = Observations(START - 600 * MINUTE + row * MINUTE // 4, row, row % 2, row % 2 * 1.0)
-    [signal] = signals_of(None, contract=contract, units=units)
+    contract = replace(contract, states=())
+    units = {
+        "event_time": START - 600 * MINUTE + np.arange(2_000) * MINUTE // 4,
+        "event": "support_conversation_outcome",
+        "unit_id": [*map(str, range(2_000))],
+        "variation": ["candidate", "control"] * 1_000,
+    }
+    exposures = events(kind="exposure", attributes={"plan": "enterprise"}, **units)
+    field = contract.metric("resolved").field
+    outcomes = events(kind="outcome", values=[{field: 0}, {field: 1}] * 1_000, **units)
+    [signal] = signals_of(None, pa.concat_tables([exposures, outcomes]), contract=contract)
     assert (signal.time, signal.variation, signal.segment) == (START, "candidate", "plan=enterprise")
 
 
@@ -110,10 +113,10 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
     for number in range(PARTITIONS):
         lake.checkpoint(number, END)
     shares = []
-    for most in (10**6, 10_000):
+    for most in (10**6, 2_500):
         recent = RecentEvents(lake.storage, most)
         seen = recent.read([*lake.manifests()], DETECTORS, START)[FALLBACKS]
-        one_in = recent.one_in[CONTRACT.flag_key]
+        one_in = recent.one_in(FALLBACKS)
         found = {each.variation: each for each in FALLBACKS.watch(seen, TimeRange(START, END, one_in=one_in))}
         numbers = found["candidate"].numbers
         shares.append((one_in, numbers["units"][-1], numbers["share"][-1]))

@@ -7,11 +7,12 @@ from pathlib import Path
 import numpy as np
 
 from contracts.flags import Contract, load_contract
+from signals.backtest import read_history
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.rules.segment_harm import LOOK
 from signals.signal import Scope, Signal
-from signals.statistics.windows import Observations
+from sinks.unit_values.observations import EXPOSED, Observations, together
 from tests.readout.lakes import BEGIN, FLAG, Unit, experiment, written
 
 RULES = """\
@@ -25,7 +26,8 @@ START = round(BEGIN.timestamp()) * 1_000_000
 def signals(lake: Path, contract: Contract, looks: int) -> list[Signal]:
     """Return the signals of the first days, as they were in the end."""
     [detector] = detectors_of(contract)
-    changes = detector.episodes(detector.units(str(lake)), TimeRange(START, START + (looks - 1) * LOOK), {})
+    seen = read_history(lake, [detector], contract.version, 0, START + looks * LOOK).seen[detector.name]
+    changes = detector.episodes(seen, TimeRange(START, START + (looks - 1) * LOOK), {})
     return [*{signal.id: signal for signal in changes}.values()]
 
 
@@ -60,7 +62,9 @@ def harmed_for_a_day() -> Observations:
     variation = np.arange(count) % 2  # the candidate, then control
     is_harmed = (time >= START + 10 * DAY) & (time < START + 11 * DAY) & (variation == 0)
     resolved = (rng.random(count) < np.where(is_harmed, 0.1, 0.65)) * 1.0
-    return Observations(time, np.arange(count), variation, resolved)
+    return together(
+        [Observations(time, np.arange(count), variation, value) for value in (resolved + EXPOSED, resolved)]
+    )
 
 
 def test_older_units_hide_neither_new_harm_nor_its_end() -> None:

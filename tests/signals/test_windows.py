@@ -8,13 +8,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from signals.statistics.windows import STEP, Observations, by_unit, counted, each_once, surprise, units_seen
+from contracts.flags import Metric
+from signals.statistics.windows import STEP, sum_by_window, surprise
+from sinks.unit_values.observations import ANY_VARIATION, Observations
+from sinks.unit_values.readings import each_once
+from sinks.unit_values.sliding import SlidingUnits
 
 AGGREGATES = {
     "any": any,
     "all": all,
     "first": lambda values: values[0],
     "last": lambda values: values[-1],
+    "max": max,
     "sum": sum,
     "mean": lambda values: sum(values) / len(values),
     "count": len,
@@ -23,12 +28,11 @@ WINDOW = 5 * STEP // 2
 
 
 def expected(seen: Sequence[tuple[int, int, int, int]], aggregate: str, end: int, variation: int) -> tuple[int, float]:
-    """Return the number of units in a window, and the sum of their values at the last event of each."""
+    """Return the number of units in a window, and the sum of their values."""
     inside = sorted((e for e in seen if end - WINDOW <= e[0] < end and e[2] == variation), key=lambda e: e[0])
     total = 0.0
     for unit in {event[1] for event in inside}:
-        last = next(event[0] for event in reversed(inside) if event[1] == unit)
-        mine = [e for e in seen if e[1:3] == (unit, variation) and last - WINDOW < e[0] <= last]
+        mine = [event for event in inside if event[1] == unit]
         total += AGGREGATES[aggregate]([event[3] for event in sorted(mine, key=lambda e: e[0])])
     return len({event[1] for event in inside}), total
 
@@ -42,13 +46,19 @@ def expected(seen: Sequence[tuple[int, int, int, int]], aggregate: str, end: int
 )
 @settings(max_examples=200, deadline=None)
 def test_a_window_counts_each_unit_once(seconds: list[tuple[int, int, int, int]], aggregate: str) -> None:
-    seen = [(second * 500_000, unit, variation, value) for second, unit, variation, value in seconds]
+    seen = [
+        (second * 500_000, unit, variation, value or aggregate == "count") for second, unit, variation, value in seconds
+    ]
     columns = np.array(seen, np.int64).reshape(-1, 4).T
     events = Observations(columns[0], columns[1], columns[2], columns[3].astype(float))
-    latest, until = units_seen(by_unit(events), WINDOW, aggregate)
+    metric = Metric("m", "done", "v", "mean", aggregate, 100 * STEP, "increase")
+    sliding = SlidingUnits.of_readings(metric, events.by_unit())
     windows = np.arange(1, 21) * STEP
-    units = counted(latest, until, None, 2, windows)
-    values = counted(latest, until, latest.value, 2, windows)
+    stays = sliding.stays(windows, WINDOW)
+    totals = sliding.values(stays.firsts.unit, stays.firsts.time, windows[stays.begin]).total
+    units, values = (sum_by_window(stays, weights, 2, len(windows)) for weights in (None, totals))
+    if aggregate == "first":  # a later event is not the first of its unit
+        seen = [*{event[1:3]: event for event in sorted(seen, reverse=True)}.values()]
     for variation in range(2):
         for place, end in enumerate(windows.tolist()):
             count, total = expected(seen, aggregate, end, variation)
@@ -69,6 +79,8 @@ def test_the_surprise_is_the_logarithm_of_the_binomial_tail(units: int, affected
 @pytest.mark.parametrize("values", [(0.0, 1.0), (120.0, 4_000.0)])
 def test_the_order_of_events_of_one_time_favours_no_value(values):
     unit = np.repeat(np.arange(2_000), 4)
-    seen = each_once(Observations(np.full(8_000, STEP), unit, np.zeros(8_000, np.int64), np.tile(values, 4_000)))
+    copies = Observations(np.full(8_000, STEP), unit, np.full(8_000, ANY_VARIATION), np.tile(values, 4_000))
+    copies.key = np.tile([1, 2], 4_000)
+    seen = each_once(copies, STEP)
     assert len(seen) == 4_000
     assert 0.45 < np.mean(seen.value[1::2] == values[1]) < 0.55

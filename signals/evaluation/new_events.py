@@ -1,0 +1,198 @@
+"""Reads the events that are new in the lake, each file once for all flags."""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.columns import TIMESTAMP, Kind
+from contracts.durations import DAY
+from signals.signal import OffsetRange, Signal
+from sinks.committing.archives import table_files
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import FileRef, Manifest, SegmentRef
+from sinks.formats.arrays import Coded, times
+from sinks.formats.file_index import ANY_FLAG, flag_tag
+from sinks.formats.segments import stored
+from sinks.formats.tables import TABLES, day_of, read_table_file
+from sinks.storage import Storage
+
+SEGMENTS: Final = "segments"
+WITHOUT_FLAG: Final = "unit_events"
+"""Sources of events. The others are the tables of closed windows."""
+
+_TABLES: Final = ("events", "unjoined", WITHOUT_FLAG)
+
+_AT_ONCE: Final = 250_000
+"""Events that are in memory with all their columns. Smaller batches take longer, since each has a cost per rule."""
+
+_PLACE: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
+
+
+class Wanted(NamedTuple):
+    """Which events to read."""
+
+    since: int
+    """Event time in µs."""
+    columns: Collection[str]
+    flags: Collection[str]
+    windows: Mapping[str, int]
+    """The metric window in µs of each flag that also needs the events in tables."""
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """How far a partition was read."""
+
+    manifest: Manifest | None = None
+    archived: Sequence[FileRef] = ()
+    """The recent table files in the manifest's archives."""
+
+    @property
+    def files(self) -> list[FileRef]:
+        return [*self.archived, *self.manifest.files] if self.manifest else []
+
+    @property
+    def next_offsets(self) -> dict[str, int]:
+        return {topic.name: topic.next_offset for topic in self.manifest.topics.values()} if self.manifest else {}
+
+
+@dataclass(slots=True)
+class NewEvents:
+    """One pass over the lake. An event that is both in a segment and in a table comes twice."""
+
+    storage: Storage
+    wanted: Wanted
+    positions: dict[int, Position] = field(default_factory=dict)
+    """By partition; `read` advances them."""
+
+    def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
+        """Yield batches of events, each with its source. Raises FileNotFoundError if a file of the lake is lost."""
+        waiting: dict[str, list[pa.Table]] = {}
+        rows = 0
+        for manifest in manifests:
+            for source, events in self._read_partition(manifest):
+                waiting.setdefault(source, []).append(events)
+                rows += len(events)
+                if rows >= _AT_ONCE:
+                    yield from _take_batches(waiting)
+                    rows = 0
+        yield from _take_batches(waiting)
+
+    def _read_partition(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
+        """Yield the new events. If a close or a compaction replaces a file meanwhile, go on with the newer manifest."""
+        position = self.positions.get(manifest.partition, Position())
+        if position.manifest and position.manifest.seq >= manifest.seq:
+            return
+        done = {file.name for file in position.files}
+        while True:
+            try:
+                reached = Position(manifest, self._list_archived(manifest, position))
+                tables = [file for file in reached.files if file.name not in done and self._is_recent(file)]
+                for file in self._select_files(manifest, tables, position):
+                    if file.name not in done:
+                        yield from self._read_file(file, manifest, position)
+                        done.add(file.name)
+                break
+            except FileNotFoundError:
+                newer = Lineage(self.storage, manifest.partition).newest()
+                if newer is None or newer.seq <= manifest.seq:
+                    raise
+                manifest = newer
+        self.positions[manifest.partition] = reached
+
+    def _select_files(
+        self, manifest: Manifest, tables: Iterable[FileRef], position: Position
+    ) -> list[FileRef | SegmentRef]:
+        """Return the files that may have unread events: the oldest first, and those without a flag last."""
+        wanted, first = self.wanted, position.next_offsets
+        segments = []
+        for segment in manifest.segments:
+            is_wanted = any(latest >= wanted.since and flag in wanted.flags for flag, latest in segment.flags.items())
+            is_unread = not first or any(last >= first.get(topic, 0) for topic, (_, last) in segment.offsets.items())
+            if is_wanted and is_unread:
+                segments.append(segment)
+
+        files = sorted(tables, key=day_of)
+        without_flag = [file for file in files if file.table == WITHOUT_FLAG]
+        if first and all(topic.closed_offset <= first.get(topic.name, 0) for topic in manifest.topics.values()):
+            return [*segments, *without_flag]  # no close has seen an unread event
+
+        tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
+        closed = [
+            file
+            for file in files
+            if file.table != WITHOUT_FLAG and tags.intersection((file.flag_tags or ANY_FLAG).split())
+        ]
+        return [*closed, *segments, *without_flag]
+
+    def _list_archived(self, manifest: Manifest, position: Position) -> Sequence[FileRef]:
+        if not self.wanted.windows or (position.manifest and position.manifest.archives == manifest.archives):
+            return position.archived
+        return [*filter(self._is_recent, table_files(self.storage, manifest.model_copy(update={"files": ()})))]
+
+    def _is_recent(self, file: FileRef) -> bool:
+        if file.table not in _TABLES or not self.wanted.windows:
+            return False
+        last_window_end = day_of(file) + DAY + max(self.wanted.windows.values())
+        return (file.max_event_time or last_window_end) >= self.wanted.since
+
+    def _read_file(
+        self, file: FileRef | SegmentRef, manifest: Manifest, position: Position
+    ) -> Iterator[tuple[str, pa.Table]]:
+        first = position.next_offsets
+        columns = ["flag_key", *sorted(self.wanted.columns), *(_PLACE.names if first else ())]
+        if isinstance(file, SegmentRef):
+            source, generation = SEGMENTS, "origin_generation"
+            batches = stored(file, self.storage.source(file)).tables([*columns, "unit_hash", generation])
+        else:
+            source, generation = file.table, "generation"
+            columns = TABLES[source].names if source == WITHOUT_FLAG else [*columns, generation]
+            batches = read_table_file(self.storage, file, columns)
+
+        for events in batches:
+            is_new = times(events["event_time"]) >= self.wanted.since
+            if first:
+                is_new &= events["offset"].to_numpy() >= Coded.of(events["topic"]).numbers(
+                    lambda topic: first.get(topic, 0)
+                )
+                is_new &= events[generation].fill_null(manifest.generation).to_numpy() == manifest.generation
+            if is_new.any():
+                kept = events if source == WITHOUT_FLAG or not first else events.drop_columns(_PLACE.names)
+                yield source, kept if is_new.all() else kept.filter(pa.array(is_new))
+
+
+def find_offsets(
+    storage: Storage, manifests: Sequence[Manifest], signal: Signal, kind: Kind | None
+) -> tuple[OffsetRange, ...]:
+    """Return where the open events of a signal are in their topics: those of one kind, or all."""
+    since, until = (pa.scalar(time, TIMESTAMP) for time in (signal.evidence.since, signal.evidence.until))
+    wanted = {"kind": kind, "flag_key": signal.flag_key, "variation": signal.variation}
+    is_meant = (
+        (pc.field("event_time") >= since) & (pc.field("event_time") < until) & pc.field("origin_generation").is_null()
+    )
+    for name, value in wanted.items():
+        if value:
+            is_meant &= pc.field(name) == value
+
+    ranges = []
+    for manifest in manifests:
+        places = [_PLACE.empty_table()]
+        for segment in manifest.segments:
+            if segment.max_event_time >= signal.evidence.since:
+                batches = stored(segment, storage.source(segment)).tables(
+                    [*wanted, "event_time", "origin_generation", *_PLACE.names]
+                )
+                places += [events.filter(is_meant).select(_PLACE.names).cast(_PLACE) for events in batches]
+        spans = pa.concat_tables(places).group_by("topic").aggregate([("offset", "min"), ("offset", "max")])
+        for topic, first, last in zip(*spans.to_pydict().values(), strict=True):
+            ranges.append(OffsetRange(topic=topic, partition=manifest.partition, first=first, last=last))
+    return tuple(sorted(ranges, key=lambda offsets: (offsets.topic, offsets.partition)))
+
+
+def _take_batches(waiting: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:
+    for source in sorted(waiting, key=WITHOUT_FLAG.__eq__):
+        tables = waiting.pop(source)
+        yield source, pa.concat_tables(tables, promote_options="default").unify_dictionaries().combine_chunks()

@@ -1,0 +1,90 @@
+"""What the rules have in common that compare a metric with control's. Pure."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import ClassVar, Self, TypeVar
+
+import pyarrow as pa
+
+from contracts.changes import is_shared_change
+from contracts.durations import MINUTE
+from contracts.flag_files import ComparisonRule, SegmentRule
+from contracts.flags import Contract, Metric, Ratio
+from signals.rules.detector import WAITED, Detector, by_variation
+from signals.signal import Signal
+from signals.statistics.cohorts import Sample
+from sinks.formats.arrays import Integers
+from sinks.unit_values.observations import Observations, together
+from sinks.unit_values.observing import columns_of, observe_exposures, observe_readings
+from sinks.unit_values.query import Question, overall_sql, units_sql
+from sinks.unit_values.timeline import Entries
+
+_Rule = TypeVar("_Rule", bound=ComparisonRule | SegmentRule)
+
+
+class AgainstControl(Detector[_Rule]):
+    """A rule with `worseBy`."""
+
+    bound_field = "worse_by"
+    reads_tables = True
+
+    interval: ClassVar[int]
+    """Between two looks, in µs."""
+
+    @property
+    def metric(self) -> Metric | Ratio:
+        return self.contract.metric(self.rule.metric)
+
+    @property
+    def reads_warehouse(self) -> bool:
+        return any(part.table for part in self.metric.parts)
+
+    @property
+    def columns(self) -> set[str]:
+        return columns_of(self.metric)
+
+    def without_other_tests(self, versions: Iterable[Contract], current: Contract) -> Self:
+        """Return the detector, knowing which versions of its flag file tested something else than the current one."""
+        candidates = [name for name in current.allocation or current.variations if name != current.control]
+
+        def is_same_test(version: Contract) -> bool:
+            common = filter(version.variations.__contains__, candidates)
+            has_same_routes = all(is_shared_change(version, current, name) for name in common)
+            return has_same_routes and version.experiment_key in {None, current.experiment_key}
+
+        own = (version for version in versions if version.flag_key == current.flag_key)
+        return replace(self, other_tests=frozenset(version.version for version in own if not is_same_test(version)))
+
+    def observe(self, events: pa.Table) -> Observations:
+        exposures = observe_exposures(self.contract, self.metric, events, self.label(events))
+        return together([exposures, observe_readings(self.contract, self.metric, events)])
+
+    def observe_without_flag(self, events: pa.Table) -> Observations:
+        return observe_readings(self.contract, self.metric, events)
+
+    def label(self, events: pa.Table) -> Integers | int:  # noqa: ARG002
+        """Return the segment of each event."""
+        return 0
+
+    def sample(self, entries: Entries, rows: Integers, at: int) -> Sample:
+        """Return some entries of control and one candidate, as they were at a time."""
+        exposures = entries.exposures
+        is_candidate = exposures.variation[rows] != self.number_of(self.contract.control)
+        return Sample(exposures.time[rows], exposures.unit[rows], is_candidate, entries.values(rows, at))
+
+    def loss(self, numbers: Mapping[str, float]) -> float:
+        """Return how much worse the candidate's value is than control's."""
+        difference = numbers["value"] - numbers["control"]
+        return difference if self.metric.goal == "decrease" else -difference
+
+    def query(self, signal: Signal) -> str:
+        return by_variation(self.affected(signal)[0], f"{overall_sql(self.metric)} AS value")
+
+    def affected(self, signal: Signal) -> tuple[str, str]:
+        evidence = signal.evidence
+        entered_until = evidence.until - round(evidence.numbers.get(WAITED, 0) * MINUTE)
+        attribute, _, segment = (signal.segment or "").partition("=")
+        question = Question(
+            "entries", evidence.since, entered_until, evidence.until, (attribute, segment) if segment else None
+        )
+        return units_sql(self.contract, self.metric, question), "-value" if self.metric.goal == "increase" else "value"

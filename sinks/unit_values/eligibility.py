@@ -1,0 +1,24 @@
+"""Decides which exposures a flag file leaves out of its test."""
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.flags import Contract, unit_kind
+from sinks.formats.arrays import Booleans, Coded
+
+
+def find_excluded(contract: Coded, segments: pa.ListArray) -> Booleans:
+    """Return which exposures are of an excluded segment, or name segments without the eligible one."""
+    row = pc.list_parent_indices(segments).to_numpy()
+    named = contract.at(row).paired(Coded.of(segments.flatten()))
+    is_excluded = np.zeros(len(segments), bool)
+    is_excluded[row[named.where(lambda contract, _: contract.eligible_segment is not None)]] = True
+    is_excluded[row[named.where(lambda contract, segment: segment == contract.eligible_segment)]] = False
+    is_excluded[row[named.where(lambda contract, segment: segment in contract.exclusions)]] = True
+    return is_excluded
+
+
+def is_other_unit(contract: Contract, assignment_unit: str | None) -> bool:
+    """Return whether an exposure names another assignment unit than the flag file."""
+    return assignment_unit is not None and contract.unit not in {None, unit_kind(assignment_unit)}

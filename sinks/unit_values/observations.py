@@ -1,0 +1,100 @@
+"""Events as a few numbers each, so that those of many days fit into memory."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, fields
+from typing import Final, Self
+
+import numpy as np
+import numpy.typing as npt
+
+from sinks.formats.arrays import Booleans, Integers
+
+Floats = npt.NDArray[np.float64]
+
+HASHES: Final = 2**31
+"""Of units."""
+
+EXPOSED: Final = np.nan
+"""The value of an exposure."""
+
+IGNORED: Final = np.inf
+"""The value of an event that a metric does not count. It may still make another event a duplicate."""
+
+ANY_VARIATION: Final = -1
+"""The variation of an event that names no flag."""
+
+UNTESTED: Final = -1
+EXCLUDED: Final = -2
+OFFLINE: Final = -3
+"""Labels of exposures outside the test: not assigned at random, of an excluded segment, in the state `offline`."""
+
+_MIXER: Final = np.uint64(0x9E3779B97F4A7C15)  # of Fibonacci hashing
+
+
+@dataclass(slots=True)
+class Observations:
+    """Events in any order. Columns that are not given are 0."""
+
+    time: Integers
+    """µs."""
+    unit: Integers
+    """A hash of the unit ID."""
+    variation: Integers
+    """By the order of the names."""
+    value: Floats
+    """Yes is 1, no is 0."""
+    label: npt.NDArray[np.int16] = field(default_factory=lambda: np.empty(0, np.int16))
+    """Of a reading: which part of a ratio it is for. Of an exposure: its segment, or why it is outside the test."""
+    key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    """What the copies of an event share, or the attempts of a request; 0 if there are none."""
+    rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    """Orders the copies of an event: its checksum, or without a flag its arrival."""
+
+    def __post_init__(self) -> None:
+        for name in ("label", "key", "rank"):
+            if not len(column := getattr(self, name)):
+                setattr(self, name, np.zeros(len(self.time), column.dtype))
+
+    def __len__(self) -> int:
+        return len(self.time)
+
+    @property
+    def is_exposure(self) -> Booleans:
+        return np.isnan(self.value)
+
+    def at(self, rows: Integers | Booleans) -> Self:
+        """Return some of the events."""
+        if rows.dtype == bool:
+            if rows.all():
+                return self
+            rows = np.flatnonzero(rows)
+        return type(self)(*(getattr(self, name).take(rows) for name in _COLUMNS))
+
+    def by_unit(self) -> Self:
+        """Return the events in order of unit and time. Two plain sorts take a fifth of the time of `lexsort`."""
+        by_time = np.argsort(self.time)
+        bits = len(self).bit_length()
+        ranked = np.sort(self.unit.take(by_time) << bits | np.arange(len(self)))
+        return self.at(by_time.take(ranked & (1 << bits) - 1))
+
+    def by_variation(self) -> Self:
+        """Return the events in order of variation. Those of one variation keep their order."""
+        return self.at(np.argsort(self.variation.astype(np.int16), kind="stable"))
+
+
+_COLUMNS: Final = [column.name for column in fields(Observations)]
+_NONE: Final = Observations(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
+
+
+def together(parts: Sequence[Observations]) -> Observations:
+    """Return the events of all parts."""
+    return Observations(*(np.concatenate([getattr(part, name) for part in (_NONE, *parts)]) for name in _COLUMNS))
+
+
+def hash_rows(*columns: Integers | Floats) -> Integers:
+    """Return a hash of each row."""
+    mixed = np.zeros(len(columns[0]), np.uint64)
+    for column in columns:
+        mixed = (mixed ^ column.view(np.uint64)) * _MIXER
+        mixed ^= mixed >> np.uint64(32)
+    return (mixed * _MIXER).view(np.int64)

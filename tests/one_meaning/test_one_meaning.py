@@ -1,0 +1,225 @@
+"""Facts, views, readouts, exports, `evidence unit`, rules and their queries agree with one plain model.
+
+`MEANING_SEEDS=50` draws more lakes.
+"""
+
+import os
+import random
+from contextlib import closing
+from statistics import fmean
+
+import pytest
+
+from contracts.aggregates import AGGREGATES
+from contracts.flag_files import MetricDefinition, RatioDefinition
+from contracts.times import to_microseconds
+from operations.results.api import open_lake
+from readout.unit.path import path_of
+from signals.backtest import read_history
+from signals.evaluation.recent import RecentEvents
+from signals.evaluation.warehouse import add_table_rows
+from signals.rules.detector import WAITED, TimeRange
+from signals.rules.kinds import KINDS, detectors_of
+from sinks.committing.lineage import newest_manifests
+from sinks.views import connect
+from tests.one_meaning import model
+from tests.one_meaning.drawing import END, HOUR, VARIATIONS, Drawn, draw_metrics
+from tests.one_meaning.model import Model
+from tests.readout.releases import BEGIN, row
+
+SECOND = 1_000_000
+START = to_microseconds(BEGIN)
+LOOK = 7 * HOUR
+"""Some metric windows are still open then."""
+
+
+@pytest.fixture(scope="module", params=range(int(os.environ.get("MEANING_SEEDS", "1"))))
+def drawn(request, tmp_path_factory):
+    drawn = Drawn(tmp_path_factory.mktemp("lake"), request.param)
+    play = drawn.play
+    drawn.detectors = {detector.name: detector for detector in detectors_of(play.contract())}
+    detectors = [*drawn.detectors.values()]
+
+    play.work(close=False)
+    drawn.in_worker = RecentEvents(play.storage).read(newest_manifests(play.storage), detectors, START)
+    drawn.readout = play.read()
+    drawn.history = read_history(play.root, detectors, play.contract().version, 0, START + 2 * END * SECOND)
+    with closing(connect(play.root, flag="route")) as drawn.connection:
+        yield drawn
+
+
+def test_the_model_and_the_draws_know_the_whole_grammar(drawn):
+    without_effect_on_values = {"goal", "margin", "measured_in"}
+    assert {*MetricDefinition.model_fields, *RatioDefinition.model_fields} - without_effect_on_values == model.FIELDS
+    metrics = [metric for seed in range(5) for metric in draw_metrics(random.Random(seed)).values()]  # noqa: S311
+    assert set().union(*metrics) >= model.FIELDS
+    assert {*model.AGGREGATES} == {*AGGREGATES}
+    assert {type(detector) for detector in drawn.detectors.values()} == {*KINDS.values()}
+
+
+def expected(drawn, name, reader):
+    return pytest.approx({key: fmean(values) for key, values in Model(drawn, name, reader).values().items()})
+
+
+def column(rows, name, unit=lambda row: row["unit_id"]):
+    return {(unit(row), row["variation"]): row[name] for row in rows if row[name] is not None}
+
+
+def ask(drawn, query):
+    return drawn.connection.sql(query).to_arrow_table().to_pylist(maps_as_pydicts="strict")
+
+
+def names(drawn):
+    return [name for name in drawn.metrics if name != "ratio"]
+
+
+def test_facts(drawn):
+    rows = ask(drawn, "FROM metrics_route QUALIFY row_number() OVER (PARTITION BY unit_id ORDER BY window_start) = 1")
+    for metric in drawn.play.contract().fact_metrics:
+        filled = [row | {metric.name: metric.missing} if row[metric.name] is None else row for row in rows]
+        assert column(filled, metric.name) == expected(drawn, metric.name, model.FACTS), metric
+
+
+def test_the_view_of_units(drawn):
+    rows = ask(drawn, "FROM units_route")
+    for name in names(drawn):
+        attribute = drawn.metrics[name].get("unit")
+        values = column(rows, name, lambda row, attribute=attribute: row["attributes"].get(attribute, row["unit_id"]))
+        assert values == expected(drawn, name, model.UNITS_VIEW), drawn.metrics[name]
+
+
+def test_the_comparison_view_and_the_export(drawn):
+    for rows in (ask(drawn, "FROM comparison_route"), open_lake(drawn.play.root).units("route").to_pylist()):
+        for name in names(drawn):
+            assert column(rows, name) == expected(drawn, name, model.READOUT), drawn.metrics[name]
+
+
+def test_the_readout(drawn):
+    for name, metric in drawn.metrics.items():
+        own, shown = Model(drawn, name, model.READOUT), row(drawn.readout, name)
+        for variation, value in zip(VARIATIONS, (shown.value, shown.control_value), strict=True):
+            units, figure = own.overall(own.values(), variation)
+            assert units < 2 or value == pytest.approx(figure), metric
+
+
+def test_evidence_unit(drawn):
+    counts = Model(drawn, "events", model.READOUT).values()
+    unit, variation = max(counts, key=counts.get)
+    [under] = path_of(drawn.play.root, unit).flags
+    assert under.counts_as == variation
+    for metric in (metric for metric in under.metrics if not metric.unit):
+        values = Model(drawn, metric.name, model.READOUT).values().get((unit, variation))
+        assert metric.value == pytest.approx(values and fmean(values)), drawn.metrics[metric.name]
+
+
+def signal_of(drawn, rule):
+    """Return the signal that a rule would raise for the candidate, which is the same in workers and in backtests."""
+    detector = drawn.detectors[rule]
+    in_worker = drawn.in_worker[detector]
+    if getattr(detector, "reads_warehouse", False):
+        in_worker, _ = add_table_rows(str(drawn.play.root), detector.metric, in_worker, START + END * SECOND)
+
+    signals = []
+    for seen in (in_worker, drawn.history.seen[rule]):
+        watches = detector.watch(seen, TimeRange(START + (LOOK - 300) * SECOND, START + LOOK * SECOND))
+        [watch] = [watch for watch in watches if watch.variation == "candidate"]
+        if detector.kind == "comparison":
+            watch.since[-1] = START  # the estimated onset may leave few units
+        signals.append(watch.signal(-1))
+    assert signals[0] == signals[1]
+    return signals[0]
+
+
+def seen_by_query(drawn, signal):
+    rows = drawn.connection.sql(drawn.detectors[signal.rule].query(signal)).fetchall()
+    return next((tuple(figures) for variation, *figures in rows if variation == "candidate"), (0, None))
+
+
+def seconds(signal):
+    """Return when a signal's span begins, and how long its units have waited."""
+    return (signal.evidence.since - START) / SECOND, signal.evidence.numbers.get(WAITED, 0) * 60
+
+
+@pytest.mark.parametrize(("kind", "plan"), [("worse", None), ("segment", "team")])
+def test_rules_with_worse_by_and_their_queries(drawn, kind, plan):
+    for name, metric in drawn.metrics.items():
+        signal = signal_of(drawn, f"{kind}_{name}")
+        own = Model(drawn, name, model.WORSE_BY, (0, LOOK - seconds(signal)[1], LOOK))
+        values = own.values(plan)
+        (units, value), (control_units, control) = (own.overall(values, variation) for variation in VARIATIONS)
+
+        counted = min(units, control_units) if plan else units
+        numbers = [*map(signal.evidence.numbers.get, ("units", "value", "control"))]
+        assert numbers == pytest.approx([counted, value, control], rel=1e-5), metric
+        assert seen_by_query(drawn, signal) == pytest.approx((units, value)), metric
+
+
+def test_thresholds_and_their_queries(drawn):
+    for name in (name for name in drawn.metrics if f"threshold_{name}" in drawn.rules):
+        signal, metric = signal_of(drawn, f"threshold_{name}"), drawn.metrics[name]
+        since, wait = seconds(signal)
+        missing = drawn.detectors[signal.rule].metric.missing
+        is_above = "above" in drawn.rules[signal.rule]
+        assert wait or missing is None or (missing < 0.4) == is_above, "a unit has not failed yet"
+
+        reader = model.THRESHOLD_OF_EXPOSURES if wait or missing is not None else model.THRESHOLD_OF_EVENTS
+        values = Model(drawn, name, reader, (since - wait, LOOK - wait, LOOK)).values(after_pause=bool(wait))
+        units = [own for (_, variation), own in values.items() if variation == "candidate"]
+        singles = [value for own in units for value in own]
+        if metric["kind"] == "quantile":
+            singles = [(value > 0.4) == is_above and value != 0.4 for value in singles]
+        elif metric["kind"] == "proportion" and not is_above:
+            singles = [1 - value for value in singles]
+        assert_threshold(drawn, signal, len(units), fmean(singles) if units else None)
+
+
+def assert_threshold(drawn, signal, units, figure):
+    numbers, detector = signal.evidence.numbers, drawn.detectors[signal.rule]
+    measured = numbers["units"], numbers.get("mean", numbers.get("share"))
+    assert measured == pytest.approx((units, figure or 0), rel=1e-5), (detector.metric, detector.rule)
+    assert seen_by_query(drawn, signal) == pytest.approx((units, figure)), (detector.metric, detector.rule)
+
+
+def of_candidate(drawn, source):
+    events = [event for event in drawn.events if (event.source, event.variation) == (source, "candidate")]
+    return sorted(events, key=lambda event: event.time)
+
+
+@pytest.mark.parametrize("rule", ["failures", "fallbacks"])
+def test_rules_on_requests_and_their_queries(drawn, rule):
+    requests = [exposure for exposure in of_candidate(drawn, "exposure") if not exposure.fields["segments"]]
+    marks, aggregate = ["fallbackUsed"], max
+    if rule == "failures":
+        requests = {(each.unit, each.fields["traceId"] or each.time): each for each in requests}.values()
+        marks, aggregate = ["failed"] + ["cancelled"] * drawn.rules[rule]["cancelled"], fmean
+
+    signal, units = signal_of(drawn, rule), {}
+    for request in requests:
+        if seconds(signal)[0] <= request.time < LOOK:
+            units.setdefault(request.unit, []).append(any(map(request.fields.get, marks)))
+    assert_threshold(drawn, signal, len(units), fmean(map(aggregate, units.values())))
+
+
+def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
+    checks = of_candidate(drawn, "guardrail")
+    reports = {
+        (each.unit, each.time)
+        for each in checks
+        if each.fields["severity"] == "severe" and abs(each.fields["v"]) >= 0.5
+    }
+    severe = drawn.detectors["severe"]
+    signals = severe.episodes(drawn.history.seen["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {})
+    first = next((signal for signal in signals if signal.variation == "candidate"), None)
+    rows = ask(drawn, severe.query(first)) if first else []
+    assert {(each["unit_id"], (each["event_time"] - BEGIN).total_seconds()) for each in rows} == reports
+
+    silence = drawn.detectors["silence"]
+    watches = silence.watch(drawn.history.seen["silence"], TimeRange(START, START + 4 * HOUR * SECOND))
+    signal = next(watch for watch in watches if watch.variation == "candidate").signal(-1)
+    rows = ask(drawn, silence.query(signal))
+    queried = sum(each["events"] for each in rows if (each["variation"], each["kind"]) == ("candidate", "exposure"))
+    assert (
+        signal.evidence.numbers["exposures"]
+        == queried
+        == sum(each.time < 4 * HOUR for each in of_candidate(drawn, "exposure"))
+    )
