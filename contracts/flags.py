@@ -266,6 +266,12 @@ class Contract:
         parts = (part for metric in self.all_metrics for part in metric.parts if part.table is None)
         return frozenset(condition.field for part in parts for condition in part.where)
 
+    @property
+    def quoted_fields(self) -> frozenset[str]:
+        """Those that are compared with a text such as "1.10". Outcomes keep their spelling beside their number."""
+        parts = (part for metric in self.all_metrics for part in metric.parts if part.reads == "outcome")
+        return frozenset(condition.field for part in parts for condition in part.where if condition.quoted_numbers)
+
     def metric(self, name: str) -> Metric | Ratio:
         """Return the metric with this name; one that a rule names is there."""
         return next(metric for metric in self.all_metrics if metric.name == name)

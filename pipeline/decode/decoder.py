@@ -131,6 +131,7 @@ class Decoder:
         if kind != "exposure" and any(names.named_fields):
             for row, fields in odd.items():
                 odd[row] = _keep_texts(structs[row], fields, names.named_fields[combinations[row]])
+                self._keep_spellings(kind, records[row], structs[row], names.quoted_fields[combinations[row]])
         rows = EventRows(records, headers, values, checksums, structs, combinations, event_times, record_times)
         refusals: tuple[Refusal, ...] = ()
         if wrong.any():
@@ -145,6 +146,14 @@ class Decoder:
         if names.without_flag and (alone := np.isin(rows.combinations, names.without_flag)).any():
             return Decoded(events.filter(pa.array(~alone)), refusals, others, events.filter(pa.array(alone)))
         return Decoded(events, refusals, others)
+
+    def _keep_spellings(self, kind: Kind, record: Record, event: Struct, names: Sequence[str]) -> None:
+        """Add these fields to an outcome's attributes if they are text. Few flags need it, so it parses again."""
+        if kind == "outcome" and names and record.value:
+            envelope = open_envelope(kind, record.value, record.headers, self.book) or Opened(record.value)
+            given = from_json(envelope.text)
+            if texts := {name: given[name] for name in names if isinstance(given.get(name), str) and given[name]}:
+                event.attributes = {**(event.attributes or {}), **texts}
 
     def _events_in(
         self, texts: list[bytes | None], values: pa.BinaryArray, headers: Sequence[Headers]

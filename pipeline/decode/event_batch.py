@@ -100,6 +100,7 @@ class NameCombinations(dict[tuple[Any, ...], int]):
                 flag_key, version = contract.flag_key, contract.version
                 contracts = [contract]
         self.named_fields.append(frozenset().union(*(contract.named_fields for contract in contracts)))
+        self.quoted_fields.append(sorted({name for contract in contracts for name in contract.quoted_fields}))
         texts = (flag_key or "", variation or "", event, version, *others)
         for codes, words, text in zip(self._codes, self._words, texts, strict=True):
             codes.append(-1 if text is None else words.setdefault(text, len(words)))
@@ -113,6 +114,8 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         """Numbers of combinations in events that name their unit alone."""
         self.named_fields: list[frozenset[str]] = []
         """By number: the fields whose texts such events keep."""
+        self.quoted_fields: list[list[str]] = []
+        """Those whose texts they keep even if these are numbers."""
         self._codes: list[list[int]] = [[] for _ in self.columns]
         self._words: list[dict[str, int]] = [{} for _ in self.columns]
         # the same as arrays, until there is a new combination

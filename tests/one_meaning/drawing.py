@@ -31,6 +31,8 @@ FIELDS = {
 
 @dataclass
 class Event:
+    """An event, or a row of a table."""
+
     source: str
     """`exposure`, `event`, `guardrail` or `table`."""
     unit: str

@@ -16,7 +16,7 @@ def test_a_signal_of_several_workers_is_stored_once() -> None:
 
 def test_a_signal_of_two_threads_is_stored_once(monkeypatch) -> None:
     store = SignalStore(MemoryStorage())
-    covers = store._covers  # noqa: SLF001 - the other thread comes between two steps of `add`
+    covers = store.covers
 
     def overtaken(signal):
         is_covered = covers(signal)
@@ -24,7 +24,7 @@ def test_a_signal_of_two_threads_is_stored_once(monkeypatch) -> None:
         assert store.add(signal)
         return is_covered
 
-    monkeypatch.setattr(store, "_covers", overtaken)
+    monkeypatch.setattr(store, "covers", overtaken)
     assert not store.add(SIGNAL)
     assert store.all() == [SIGNAL]
 
