@@ -5,6 +5,7 @@ fields are in `contracts.flag_reader`.
 """
 
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date
 from typing import Annotated, Final, Literal
@@ -12,7 +13,7 @@ from typing import Annotated, Final, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Discriminator, Field, Tag, WithJsonSchema
 from pydantic.alias_generators import to_camel
 
-from contracts.aggregates import Aggregate
+from contracts.aggregates import AGGREGATES, Aggregate, traits
 from contracts.conditions import Wanted
 from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
@@ -42,6 +43,10 @@ def _variation(name: object) -> object:
     if isinstance(name, bool):
         return "true" if name else "false"
     return str(name) if isinstance(name, int) else name
+
+
+def _quote(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
 
 
 def _plain(value: object) -> object:
@@ -204,10 +209,9 @@ class MetricDefinition(_Block):
         None, description="Which quantile, such as 0.95. Required for `kind: quantile`, and only allowed there."
     )
     aggregate: Literal[Aggregate, "each"] = Field(
-        description="Which value counts when a unit has several events: `last`, `first`, `any`, `all`, `sum`, `max`, "
-        "`min`, `mean` or `count`; `happened` is yes for units with an event and no for all others. "
-        "`each` compares calls rather than units, such as p95 latency per call. A "
-        "`proportion` takes `each`, `happened`, `last`, `first`, `any`, `all`, `max` or `min`."
+        description=f"Which value counts when a unit has several events: {_quote(AGGREGATES)}. `happened` is yes "
+        "for units with an event. `each` compares calls rather than units, such as p95 latency per call. "
+        f"A `proportion` takes `each`, {_quote(name for name in AGGREGATES if traits(name).is_answer)}."
     )
     missing: float | None = Field(
         None,
@@ -310,13 +314,13 @@ class FallbackRule(_Block):
 
 
 class FailureRule(_Block):
-    """Roll back when too many units had a call that failed."""
+    """Roll back when too many requests failed."""
 
     failed: Literal[True] = Field(description="Always `true`: the rule is about exposures with `failed`.")
     cancelled: bool = Field(
         default=False, description="Whether calls that were cancelled before any answer count as failed."
     )
-    above: Share = Field(description="Share of units with a failed call, from 0 to 1.")
+    above: Share = Field(description="Share of failed requests, from 0 to 1.")
     window: RuleWindow
     minimum_units: RuleUnits = 1
 

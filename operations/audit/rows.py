@@ -195,6 +195,8 @@ def _metrics(outcomes: Sequence[AuditedEvent], opener: AuditedEvent, contract: C
 
 def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa: C901 - a case for each aggregate
     numbers = [1.0 if metric.field is None else event.values[metric.field] for event in events]
+    if metric.per_call and metric.kind == "proportion":
+        numbers = [min(max(number, 0.0), 1.0) for number in numbers]
     match metric.aggregate:
         case "count":
             found = float(len(events))

@@ -15,6 +15,8 @@ def aggregate_groups(metric: Metric, values: Numbers, group: Integers, sizes: np
 
     If the aggregate `is_ordered`, the readings of a group must be in order of time.
     """
+    if metric.per_call:
+        values = as_counted(metric, values)
     reduced = traits(metric.aggregate).reduction.of_groups(values, group, sizes)
     return np.where(sizes > 0, as_counted(metric, reduced), np.nan)
 

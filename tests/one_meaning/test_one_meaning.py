@@ -150,7 +150,7 @@ def test_rules_with_worse_by_and_their_queries(drawn, kind, plan):
 
         counted = min(units, control_units) if plan else units
         numbers = [*map(signal.evidence.numbers.get, ("units", "value", "control"))]
-        assert numbers == pytest.approx([counted, value, control], rel=1e-5), metric
+        assert numbers == [each and pytest.approx(each, rel=1e-5) for each in (counted, value, control)], metric
         assert seen_by_query(drawn, signal) == pytest.approx((units, value)), metric
 
 
