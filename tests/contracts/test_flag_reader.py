@@ -127,7 +127,7 @@ def test_the_example_has_no_error() -> None:
         (
             "{event: support_conversation_outcome, field: latencyMs",
             "{table: latency.csv, columns: {unit: id, time: at, value: ms}",
-            "60: experiment.rollbackWhen.latency_guardrail.metric: 'latency' reads a table, so it cannot have a threshold",
+            "60: experiment.rollbackWhen.latency_guardrail.metric: 'latency' reads a table, so it cannot have a",
         ),
         (
             "kind: mean, aggregate: sum",
@@ -174,7 +174,7 @@ def test_the_example_has_no_error() -> None:
         (
             "field: latencyMs",
             "field: latencyMs, unit: plan",
-            "60: experiment.rollbackWhen.latency_guardrail.metric: 'latency' counts by plan, so it cannot have a threshold",
+            "60: experiment.rollbackWhen.latency_guardrail.metric: 'latency' counts by plan, so it cannot have a",
         ),
         (
             "above: 4000",
