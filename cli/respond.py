@@ -36,7 +36,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         typer.Option(
             envvar="FLAGS_SERVICE",
             metavar="NAME",
-            help="featbit, flagd, flagsmith, growthbook, launchdarkly, unleash or webhook.",
+            help="featbit, flagd, flagsmith, growthbook, launchdarkly, optimizely, statsig, unleash or webhook.",
         ),
     ] = None,
     url: Annotated[str, typer.Option(envvar="FLAGS_URL", help="The flag service's URL, or flagd's file.")] = "",

@@ -33,6 +33,10 @@ from contracts.columns import Kind
 from contracts.limits import NAME_LENGTH, UNIT_ID_LENGTH
 from contracts.times import EARLIEST, format_time, parse_time
 
+HEARTBEAT_EVENT: Final = "ai_heartbeat"
+HEARTBEAT_UNIT_PREFIX: Final = "flag:"
+"""An outcome with this name says that a service answers without a flag's assignment. Its unit names the flag."""
+
 Name = Annotated[str, StringConstraints(min_length=1, max_length=NAME_LENGTH)]
 UnitId = Annotated[str, StringConstraints(min_length=1, max_length=UNIT_ID_LENGTH)]
 

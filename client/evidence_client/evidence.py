@@ -11,7 +11,7 @@ from datetime import datetime
 from types import MappingProxyType
 from typing import Any, Final, SupportsFloat
 
-from evidence_client import events
+from evidence_client import events, heartbeats
 from evidence_client.assignments import DAY_S, Assignment, Route
 from evidence_client.calls import Call
 from evidence_client.events import Invalid, Kind, Metrics, TooLarge
@@ -59,6 +59,7 @@ class Evidence:
         self._exposure_event = exposure_event
         self._exposed: Recent[bytes, bool] = Recent(repeat_entries, repeat_s)
         self._failed_traces: Recent[str, bool] = Recent(repeat_entries, DAY_S)
+        self._heartbeats = heartbeats.Heartbeats()
         self._new_id = new_id
         self._call_event = call_event
         self._prices = prices
@@ -68,7 +69,7 @@ class Evidence:
     def run(self, assignment: Assignment | None = None, *, trace_id: str | None = None, hedged: bool = False) -> Run:
         """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
-        With None the block still runs, but nothing is recorded. The exposure names the trace of the request:
+        With None the block still runs, but records no exposure. An exposure names the trace of the request:
         `trace_id`, or else that of the current OpenTelemetry span, if it is sampled. A `hedged` call is one of several
         that race; it records nothing if it is cancelled before any answer.
         """
@@ -175,10 +176,14 @@ class Evidence:
         """Record the exposure of a run, unless it repeats a recent one. Raises Invalid."""
         if assignment is None:
             self._skip_unassigned()
+            if not (failed or cancelled):
+                for unit_id in self._heartbeats.take_due(began_at):
+                    self.outcome(unit_id, heartbeats.EVENT)
             return
         body = events.exposure(
             assignment, self._exposure_event, route, fallback_used=fallback_used, failed=failed, cancelled=cancelled
         )
+        self._heartbeats.note_exposure(str(assignment.flag_key or assignment.experiment_key), began_at)
         if settings:
             body["settings"] = dict(settings)
         key = hashlib.blake2b(repr(body).encode(), digest_size=16).digest()

@@ -1,10 +1,14 @@
 """Keeps errors of this package out of the request path."""
 
 import functools
+import logging
 from collections.abc import Callable
-from typing import Any, ParamSpec
+from typing import Any, ParamSpec, TypeVar
+
+log = logging.getLogger("evidence_client")
 
 P = ParamSpec("P")
+R = TypeVar("R")
 
 
 def guarded(method: Callable[P, None]) -> Callable[P, None]:
@@ -17,5 +21,22 @@ def guarded(method: Callable[P, None]) -> Callable[P, None]:
         except Exception as error:  # noqa: BLE001  # any error: the request must continue
             owner: Any = args[0]
             owner._failed(error)  # noqa: SLF001  # of the class whose method this is
+
+    return call
+
+
+def none_on_error(assign: Callable[P, R | None]) -> Callable[P, R | None]:
+    """Return a method of a flag adapter with a wrapper that returns None for every exception, and logs the first."""
+    logged: set[type] = set()
+
+    @functools.wraps(assign)
+    def call(*args: P.args, **kwargs: P.kwargs) -> R | None:
+        try:
+            return assign(*args, **kwargs)
+        except Exception as error:  # noqa: BLE001  # any error: the request must continue
+            if type(error) not in logged:
+                logged.add(type(error))
+                log.warning("%s assigns nothing: %r; pass the SDK's own objects", assign.__qualname__, error)
+            return None
 
     return call

@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import Metric
 from contracts.text import shortened
 from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
@@ -53,6 +54,7 @@ def check_unit_events(sample: TopicsSample) -> Iterator[Result]:
     """Name the events without a flag that no metric reads."""
     read = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.metrics}
     sent = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
+    sent.discard(("outcome", HEARTBEAT_EVENT))
     if unread := sorted(name for _, name in sent - read):
         yield Fine(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
 

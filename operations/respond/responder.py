@@ -2,7 +2,7 @@
 
 Signals about the same variation form one incident, which normally ends in one notification: it was rolled back, or it
 needs a person. A flag service's "OK" proves nothing, so a rollback counts only once the variation's exposures have
-stopped while others continue.
+stopped while the service still answers: with other variations, or outside the test.
 """
 
 import logging
@@ -29,7 +29,7 @@ from operations.respond.rollback import (
     roll_back,
     rollback_target,
 )
-from operations.respond.topics import RecentExposures, read_signals
+from operations.respond.topics import Heartbeats, RecentExposures, read_signals
 from pipeline.decode.decoder import Decoder
 from pipeline.flags_in_use import Released, read_released
 from pipeline.read.topic_reader import Tail, TopicReader
@@ -52,6 +52,7 @@ TITLES: Final[dict[Status, str]] = {
 }
 
 _PAUSE_S: Final = 2
+_LONGEST_BACKOFF: Final = MINUTE // 2
 _SIGNALS: Final = 100_000  # per partition, read at the start
 _USUAL_GAPS: Final = 7  # random arrivals pause that long about once in a thousand times
 _LONGEST_QUIET: Final = 30 * MINUTE
@@ -84,6 +85,7 @@ class _Incident:
     opened_at: int
     target: str
     """The variation that a rollback serves."""
+    retry_at: int = 0
     change: str = ""
     changed_at: int = 0
     closed_at: int = 0
@@ -117,6 +119,7 @@ class Responder:
         self._ended: set[str] = set()
         self._incidents: list[_Incident] = []
         self._exposures: RecentExposures | None = None
+        self._heartbeats: Heartbeats | None = None
         self.book = ContractBook()
         self.attempted_at = 0
         """When the last step began."""
@@ -140,7 +143,7 @@ class Responder:
         try:
             self._admit(read_signals(self._signals), clock())
             for incident in self._incidents:
-                if not incident.change and not incident.closed_at:
+                if not incident.change and not incident.closed_at and clock() >= incident.retry_at:
                     self._act(incident, clock)
             self._journal.save()
             self._verify_all(clock())
@@ -189,7 +192,9 @@ class Responder:
             incident.change = self._roll_back(incident, clock())
         except FlagServiceUnavailable as error:
             log.warning("retrying: %s", error)
-            if clock() - incident.opened_at >= MINUTE:
+            waited = clock() - incident.opened_at
+            incident.retry_at = clock() + min(waited, _LONGEST_BACKOFF)  # each pause doubles the time so far
+            if waited >= MINUTE:
                 self._report(incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.")
         except RollbackRefused as error:
             incident.closed_at = clock()
@@ -231,6 +236,11 @@ class Responder:
     def _verify_all(self, now: int) -> None:
         self._incidents = [incident for incident in self._incidents if _is_watched(incident, now)]
         changed = [incident for incident in self._incidents if incident.change]
+        if all(incident.closed_at for incident in changed):
+            self._heartbeats = None
+        else:
+            self._heartbeats = self._heartbeats or Heartbeats(self._reader, self._settings.outcomes_topic)
+            self._heartbeats.update(now)
         if not changed:
             self._exposures = None
             return
@@ -240,10 +250,13 @@ class Responder:
             self._exposures = RecentExposures(self._reader, self._settings.exposures_topic, decoder)
         self._exposures.update(now)
         for incident in changed:
-            self._verify(incident, *self._exposures.times(incident.signals[0], incident.target), now)
+            exposures, others = self._exposures.times(incident.signals[0], incident.target)
+            if self._heartbeats is not None:
+                others.append(self._heartbeats.last(incident.signals[0]))
+            self._verify(incident, exposures, others, now)
 
     def _verify(self, incident: _Incident, exposures: list[int], others: list[int], now: int) -> None:
-        """Judge a change by the times of the harmful variation's last exposures, and of the flag's others."""
+        """Judge a change by the times of the harmful variation's last exposures, and of the service's other answers."""
         last = max([incident.changed_at, *exposures])
         if incident.closed_at:
             if last > incident.closed_at:  # restarted: the next signal is about new harm

@@ -1,4 +1,4 @@
-"""Follows the topics of signals and exposures, without a consumer group. Times are µs."""
+"""Follows the topics of signals, exposures and outcomes, without a consumer group. Times are µs."""
 
 import logging
 from collections import defaultdict
@@ -8,6 +8,8 @@ from typing import Final
 import pyarrow as pa
 from pydantic import ValidationError
 
+from contracts.errors import KafkaError
+from contracts.events import HEARTBEAT_UNIT_PREFIX
 from contracts.records import Record
 from contracts.times import record_time
 from pipeline.decode.decoder import Decoder
@@ -72,3 +74,28 @@ class RecentExposures:
         for refusal in decoded.refused:
             names = names_in(refusal.record, self._decoder.book)
             yield names.flag, names.variation, record_time(refusal.record.timestamp)
+
+
+class Heartbeats:
+    """When services last said that they answer although a flag assigns nobody, as after it was disabled."""
+
+    def __init__(self, reader: TopicReader, topic: str) -> None:
+        self._tail = Tail(reader, topic, look_back=0)
+        self._seen_at: dict[bytes, int] = {}  # by the record's key, which is its unit
+        self._has_warned = False
+
+    def update(self, now: int) -> None:
+        """Read to the end of the topic. Exposures can verify a rollback too, so an error is only logged."""
+        prefix = HEARTBEAT_UNIT_PREFIX.encode()
+        try:
+            for _, records in self._tail.read():
+                self._seen_at |= {record.key: now for record in records if record.key and record.key.startswith(prefix)}
+        except KafkaError as error:
+            if not self._has_warned:
+                log.warning("cannot read heartbeats, so a disabled flag may stay unverified: %s", error)
+            self._has_warned = True
+
+    def last(self, signal: Signal) -> int:
+        """Return when the signal's flag last had a heartbeat, or 0."""
+        names = filter(None, (signal.flag_key, signal.experiment_key))
+        return max(self._seen_at.get(f"{HEARTBEAT_UNIT_PREFIX}{name}".encode(), 0) for name in names)

@@ -5,6 +5,7 @@ import threading
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.signals.test_signal import SIGNAL
@@ -21,11 +22,14 @@ class Double:
     content_type: str = "application/json"
     status: int = 200
     changes: list = field(default_factory=list)
+    token_header: str = "Authorization"
+    reply: object = None
+    """Returns the answer to a change, given its JSON."""
 
     def answer(self, method, path, headers, body):
         if path == "/login":
             return 200, {}
-        if headers["Authorization"] != self.authorization:
+        if headers[self.token_header] != self.authorization:
             return 401, {}
         if method == "GET" and path in self.answers:
             return 200, self.answers[path]
@@ -35,7 +39,7 @@ class Double:
             return 400, {}
         if self.status == 200:
             self.changes.append((method, path, json.loads(body or "null")))
-        return self.status, {"success": True}
+        return self.status, self.reply(json.loads(body)) if self.reply else {"success": True}
 
     @contextmanager
     def serving(self):
@@ -48,10 +52,12 @@ class Double:
                 self.send_response(status)
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Location", "/login")
+                if status == 429:
+                    self.send_header("Retry-After", "30")
                 self.end_headers()
                 self.wfile.write(json.dumps(body).encode())
 
-            do_POST = do_PATCH = do_GET  # noqa: N815 - the server calls them
+            do_POST = do_PATCH = do_PUT = do_GET  # noqa: N815 - the server calls them
 
             def log_message(self, *_):
                 pass
@@ -88,7 +94,8 @@ def launchdarkly(changed):
 def growthbook(changed):
     path = "/api/v2/features/a%2Fb"
     toggle = {"environments": {"production": False}, "reason": SIGNAL.summary}
-    return Double("Bearer token", {path: {"feature": {"dateUpdated": changed}}}, ("POST", f"{path}/toggle", toggle))
+    feature = {"dateUpdated": changed, "environments": {"production": {"enabled": True}}}
+    return Double("Bearer token", {path: {"feature": feature}}, ("POST", f"{path}/toggle", toggle))
 
 
 def unleash(changed, events_path="/api/admin/search/events?feature=IS:a%2Fb"):
@@ -98,7 +105,8 @@ def unleash(changed, events_path="/api/admin/search/events?feature=IS:a%2Fb"):
         {"type": "feature-environment-enabled", "environment": "production", "createdAt": changed},
     ]
     off = "/api/admin/projects/my-project/features/a%2Fb/environments/production/off"
-    return Double("token", {events_path: {"events": events}}, ("POST", off, None))
+    flag = {"/api/admin/projects/my-project/features/a%2Fb": {"environments": [{"name": "production"}]}}
+    return Double("token", {events_path: {"events": events}, **flag}, ("POST", off, None))
 
 
 def flagsmith(changed):
@@ -122,11 +130,68 @@ def flagsmith_with_override(changed):
     return double
 
 
+def statsig(changed):
+    path = "/console/v1/experiments/a%2Fb"
+    groups = [{"id": name, "name": name, "parameterValues": {"model": name}} for name in ("Control", "Test")]
+    data = {
+        "status": "active",
+        "lastModifiedTime": datetime.fromisoformat(changed).timestamp() * 1000,
+        "groups": groups,
+    }
+    change = ("POST", f"{path}/disable_groups", {"group_names": ["Test"]})
+    return Double("token", {path: {"data": data}}, change, token_header="STATSIG-API-KEY")
+
+
+def statsig_gate(changed):
+    path = "/console/v1/gates/a%2Fb"
+    data = {"lastModifiedTime": datetime.fromisoformat(changed).timestamp() * 1000}
+    return Double("token", {path: {"data": data}}, ("PUT", f"{path}/disable", None), token_header="STATSIG-API-KEY")
+
+
+def optimizely(changed):
+    flag = "/flags/v1/projects/my-project/flags/a%2Fb"
+    path = f"{flag}/environments/production/ruleset"
+    served = {"test": ["control", "candidate"], "staff": ["control"]}
+    rules = {
+        rule: {"enabled": True, "variations": {key: {"key": key} for key in keys}} for rule, keys in served.items()
+    }
+    ruleset = {"updated_time": changed, "update_url": path, "default_variation_key": "off", "rules": rules}
+    variations = {"items": [{"key": key} for key in ("off", "control", "candidate", "fallback")]}
+    patch = [
+        {"op": "replace", "path": "/rules/test/enabled", "value": False},
+        {"op": "replace", "path": "/default_variation_key", "value": "fallback"},
+    ]
+    answers = {path: ruleset, f"{flag}/variations?per_page=100": variations}
+    reply = partial(apply_patch, ruleset)
+    return Double("Bearer token", answers, ("PATCH", path, patch), "application/json-patch+json", reply=reply)
+
+
+def apply_patch(document, patch):
+    for step in patch:
+        *parents, last = step["path"].split("/")[1:]
+        place = document
+        for name in parents:
+            place = place[int(name) if name.isdigit() else name]
+        place[last] = step["value"]
+    return document
+
+
 def webhook():
     return Double(None, {}, ("POST", "/"))
 
 
 DOUBLES = {
-    make.__name__: make for make in (featbit, launchdarkly, growthbook, unleash, flagsmith, flagsmith_with_override)
+    make.__name__: make
+    for make in (
+        featbit,
+        launchdarkly,
+        growthbook,
+        unleash,
+        flagsmith,
+        flagsmith_with_override,
+        statsig,
+        statsig_gate,
+        optimizely,
+    )
 }
 DOUBLES["unleash_without_search"] = lambda changed: unleash(changed, "/api/admin/events/a%2Fb")

@@ -16,9 +16,9 @@ from openfeature.evaluation_context import EvaluationContext
 from yggdrasil_engine.engine import UnleashEngine
 
 from contracts.flags import load_contract
-from operations.respond.flagd import FlagdFile
 from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
 from operations.respond.services import flag_service
+from operations.respond.services.flagd import FlagdFile
 from tests.operations.respond import doubles
 from tests.signals.test_signal import SIGNAL
 
@@ -164,12 +164,7 @@ def test_featbit(is_enabled):
         return {sdk.evaluate(flag, FBUser.from_dict({"key": user, "name": user})).value for user in USERS}
 
     assert "new" in served()
-    for step in change_of("featbit", double):
-        *parents, last = step["path"].split("/")[1:]
-        place = flag
-        for name in parents:
-            place = place[int(name) if name.isdigit() else name]
-        place[last] = step["value"]
+    doubles.apply_patch(flag, change_of("featbit", double))
     assert served() == {"old"}
 
 

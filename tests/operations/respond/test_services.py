@@ -2,13 +2,14 @@
 
 import json
 import os
+from types import SimpleNamespace
 
 import pytest
 import yaml
 
-from operations.respond.flagd import FlagdFile
-from operations.respond.rollback import Rollback, RollbackRefused
+from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
 from operations.respond.services import flag_service
+from operations.respond.services.flagd import FlagdFile
 from tests.operations.respond.doubles import DOUBLES
 from tests.signals.test_signal import SIGNAL
 
@@ -20,11 +21,11 @@ def rollback(flag_key="a/b", *, apply=True):
     return Rollback(SIGNAL.model_copy(update={"flag_key": flag_key}), "fallback", apply)
 
 
-def roll_back(name, double, token="token", **options):  # noqa: S107
+def roll_back(name, double, token="token", environment="production", **options):  # noqa: S107
     name = name.partition("_")[0]
     project = "17" if name == "flagsmith" else "my-project"
     with double.serving() as url:
-        flag_service(name, url=url, token=token, project=project, environment="production").roll_back(
+        flag_service(name, url=url, token=token, project=project, environment=environment).roll_back(
             rollback(**options)
         )
 
@@ -66,3 +67,57 @@ def test_a_flagd_file_is_changed_until_someone_edits_it(tmp_path, name, dump):
     rolled_back = {"variants": variants, "defaultVariant": "fallback"}
     assert yaml.safe_load(file.read_text())["flags"] == flags | {"a": rolled_back, "b": rolled_back}
     assert yaml.safe_load((tmp_path / f"{name}.1000000.bak").read_text())["flags"] == flags
+
+
+@pytest.mark.parametrize("name", [name for name in DOUBLES if not name.startswith("statsig")])
+def test_a_dry_run_finds_a_wrong_environment(name):
+    with pytest.raises(RollbackRefused, match=r"no environment prod; set --environment to production|HTTP 404"):
+        roll_back(name, DOUBLES[name](BEFORE), environment="prod", apply=False)
+
+
+@pytest.mark.parametrize("name", DOUBLES)
+def test_a_dry_run_finds_a_missing_flag(name):
+    with pytest.raises(RollbackRefused, match="HTTP 404"):
+        roll_back(name, DOUBLES[name](BEFORE), flag_key="other", apply=False)
+
+
+def test_statsig_says_that_its_defaults_are_unknown_and_guesses_no_group():
+    double = DOUBLES["statsig"](BEFORE)
+    with pytest.raises(RollbackRefused, match="default values, which we cannot read"):
+        roll_back("statsig", double, apply=False)
+    [groups] = (answer["data"]["groups"] for answer in double.answers.values())
+    groups.append({"name": "Test 2"})
+    with pytest.raises(RollbackRefused, match="no group in Statsig is candidate"):
+        roll_back("statsig", double)
+    groups[-1]["name"] = "Candidate"
+    roll_back("statsig", double)
+    assert [change for _, _, change in double.changes] == [{"group_names": ["Candidate"]}]
+
+
+def test_optimizely_must_permit_and_apply_the_change():
+    double = DOUBLES["optimizely"](BEFORE)
+    ruleset = double.answers[double.expected[1]]
+    double.reply = lambda _: ruleset
+    with pytest.raises(RollbackRefused, match="has not applied the change"):
+        roll_back("optimizely", double)
+    del ruleset["update_url"]
+    with pytest.raises(RollbackRefused, match="the token may not change"):
+        roll_back("optimizely", double, apply=False)
+
+
+def test_requests_keep_to_the_rate_limit_and_to_retry_after(monkeypatch):
+    pauses = []
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
+    monkeypatch.setattr("operations.respond.services.api.time", clock)
+    double = DOUBLES["optimizely"](BEFORE)
+    double.status = 429
+    with double.serving() as url:
+        service = flag_service("optimizely", url=url, token="token", project="my-project", environment="production")
+        for problem in ("HTTP 429", "asked for a pause"):
+            with pytest.raises(FlagServiceUnavailable, match=problem):
+                service.roll_back(rollback())
+        assert pauses == pytest.approx([0, 0.6, 0.6])
+        clock.sleep(30)
+        double.status = 200
+        service.roll_back(rollback())
+    assert len(double.changes) == 1

@@ -1,6 +1,8 @@
 """Calls the JSON API of a flag service. Errors never contain the URL or the token, since both can be secret."""
 
 import json
+import threading
+import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -12,6 +14,7 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused
 
 _TIMEOUT_S: Final = 10
+_LONGEST_LIMIT_S: Final = 900
 _RETRIED: Final = {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}
 _FIXES: Final = {
     401: "check the token",
@@ -27,7 +30,11 @@ class _NoRedirects(HTTPRedirectHandler):
         return None
 
 
-@dataclass(frozen=True, slots=True)
+class NotFound(RollbackRefused):
+    """The service has nothing at this path."""
+
+
+@dataclass(slots=True)
 class Api:
     """A base URL, and the headers of every request."""
 
@@ -35,6 +42,11 @@ class Api:
     headers: Mapping[str, str] = field(repr=False)
     retried: frozenset[int] = frozenset()
     """Statuses that this service gives for a passing problem, besides the usual ones."""
+    pause_s: float = 0.0
+    """Between the starts of two requests, of any threads."""
+    _next_at: float = 0.0  # monotonic seconds, like the next
+    _limited_until: float = 0.0
+    _turn: threading.Lock = field(default_factory=threading.Lock)
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
         return json.loads(self.send("GET", path))
@@ -44,15 +56,25 @@ class Api:
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": content_type, "User-Agent": "evidence-pipeline", **self.headers}
         request = Request(self.url + path, data, headers, method=method)  # noqa: S310 - the scheme was checked
+        self._await_turn()
         try:
             with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
                 return bytes(response.read())
         except HTTPError as error:
             error.close()
+            if (seconds := error.headers.get("Retry-After", "")).isdecimal():
+                self._limited_until = time.monotonic() + min(int(seconds), _LONGEST_LIMIT_S)
             raise _explain(error.code, _RETRIED | self.retried) from None
         except (OSError, HTTPException) as error:
             cause = type(getattr(error, "reason", error)).__name__
             raise FlagServiceUnavailable(f"the flag service cannot be reached ({cause})") from None
+
+    def _await_turn(self) -> None:
+        if time.monotonic() < self._limited_until:
+            raise FlagServiceUnavailable("the flag service has asked for a pause (Retry-After)")
+        with self._turn:
+            time.sleep(max(self._next_at - time.monotonic(), 0))
+            self._next_at = time.monotonic() + self.pause_s
 
 
 def _explain(status: int, retried: Collection[int]) -> Exception:
@@ -61,4 +83,5 @@ def _explain(status: int, retried: Collection[int]) -> Exception:
         return FlagServiceUnavailable(problem)
     if status < HTTPStatus.BAD_REQUEST:
         return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")
-    return RollbackRefused(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}")
+    refusal = NotFound if status == HTTPStatus.NOT_FOUND else RollbackRefused
+    return refusal(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}")

@@ -1,0 +1,58 @@
+"""What the flag services with an HTTP API share."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, ClassVar
+from urllib.parse import quote
+
+from operations.respond.rollback import Rollback, RollbackRefused
+from operations.respond.services.api import Api
+
+Json = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class HttpService(ABC):
+    """A `FlagService`. Its class variables say how to call its API."""
+
+    api: Api
+    project: str
+    environment: str
+
+    default_url: ClassVar[str] = ""
+    token_header: ClassVar[str] = "Authorization"  # noqa: S105 - no secret
+    token_prefix: ClassVar[str] = ""
+    headers: ClassVar[Mapping[str, str]] = {}
+    retried: ClassVar[frozenset[int]] = frozenset()
+    pause_s: ClassVar[float] = 0.0
+    """Between two requests, to keep to the rate limit."""
+    needs: ClassVar[tuple[str, ...]] = ("FLAGS_TOKEN", "--project", "--environment")
+
+    @abstractmethod
+    def roll_back(self, rollback: Rollback) -> str:
+        """Read the flag, call `rollback.authorize`, change the flag, and say what was done."""
+
+
+def check_environment(environment: str, known: Collection[str]) -> None:
+    """Raise RollbackRefused unless the flag has the environment."""
+    if environment not in known:
+        raise RollbackRefused(f"the flag has no environment {environment}; set --environment to {' or '.join(known)}")
+
+
+def find_target(rollback: Rollback, variations: Sequence[Json], service: str) -> Json:
+    """Return the target among a flag's variations, by its name or else by its value."""
+    matching = [each for each in variations if rollback.is_target(each.get("name"), each.get("value"))]
+    if not matching:
+        raise RollbackRefused(f"the flag has no variation {rollback.target} in {service}; give one this name")
+    return max(matching, key=lambda variation: variation.get("name") == rollback.target)
+
+
+def url_path(template: str, *names: object) -> str:
+    return template.format(*(quote(str(name), safe="") for name in names))
+
+
+def microseconds(text: str) -> int:
+    time = datetime.fromisoformat(text)
+    return round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1_000_000)

@@ -1,0 +1,64 @@
+"""Rolls a flag back in Optimizely."""
+
+import json
+from typing import Final
+
+from operations.respond.rollback import Rollback, RollbackRefused
+from operations.respond.services.base import HttpService, Json, find_target, microseconds, url_path
+
+_SWITCH: Final = {"on": True, "off": False}  # the variations that every flag has
+
+
+class Optimizely(HttpService):
+    """Disables the rules that serve the harmful variation. With a weight of 0, users with a profile would keep it."""
+
+    default_url = "https://api.optimizely.com"
+    token_prefix = "Bearer "  # noqa: S105 - no secret
+    pause_s = 0.6  # two requests per second are allowed
+
+    def roll_back(self, rollback: Rollback) -> str:
+        flag = url_path("/flags/v1/projects/{}/flags/{}", self.project, rollback.signal.flag_key)
+        path = flag + url_path("/environments/{}/ruleset", self.environment)
+        ruleset = self.api.get(path)
+        if not ruleset.get("update_url"):
+            raise RollbackRefused("the token may not change this flag in Optimizely; give its user that permission")
+
+        keys = {ruleset["default_variation_key"]}.union(*map(_served_by, ruleset["rules"].values()))
+        harmful = {key for key in keys if rollback.is_harmful(key, _SWITCH.get(key, key))}
+        if not harmful:
+            raise RollbackRefused(
+                f"nothing serves {rollback.signal.variation} in Optimizely; give its variation this key"
+            )
+        target = self._find_target(rollback, flag, keys)
+        rules = _enabled_rules(ruleset, harmful)
+        change = f"{len(rules)} of the flag's rules in Optimizely"
+        served = f"{rollback.target}, unless another rule applies"
+        rollback.authorize(microseconds(ruleset["updated_time"]), f"disable {change}", served)
+
+        patch = [_replace(f"/rules/{key.replace('~', '~0').replace('/', '~1')}/enabled", value=False) for key in rules]
+        patch.append(_replace("/default_variation_key", value=target))
+        changed = json.loads(self.api.send("PATCH", path, patch, "application/json-patch+json"))
+        if changed.get("default_variation_key") != target or _enabled_rules(changed, harmful):
+            raise RollbackRefused("Optimizely has not applied the change; check whether changes need approval")
+        return f"Disabled {change} and set its default, so users get {served}"
+
+    def _find_target(self, rollback: Rollback, flag: str, keys: set[str]) -> str:
+        """Return the key of the target, which no rule may serve yet."""
+        if not any(rollback.is_target(key, _SWITCH.get(key, key)) for key in keys):
+            keys = {variation["key"] for variation in self.api.get(f"{flag}/variations?per_page=100")["items"]}
+        variations = [{"name": key, "value": _SWITCH.get(key, key)} for key in sorted(keys)]
+        return str(find_target(rollback, variations, "Optimizely")["name"])
+
+
+def _served_by(rule: Json) -> set[str]:
+    return set(rule.get("variations") or ())
+
+
+def _enabled_rules(ruleset: Json, variations: set[str]) -> list[str]:
+    return [
+        key for key, rule in ruleset["rules"].items() if rule.get("enabled", True) and _served_by(rule) & variations
+    ]
+
+
+def _replace(path: str, *, value: object) -> Json:
+    return {"op": "replace", "path": path, "value": value}

@@ -1,0 +1,61 @@
+"""Rolls a flag back in Statsig."""
+
+from collections.abc import Mapping, Sequence
+from typing import ClassVar, Final
+
+from operations.respond.rollback import Rollback, RollbackRefused
+from operations.respond.services.api import NotFound
+from operations.respond.services.base import HttpService, Json, url_path
+
+_DEFAULTS: Final = "Statsig's default values, which we cannot read and which need not be control's"
+
+
+class Statsig(HttpService):
+    """Disables the harmful group of an experiment, which can be undone; a decision would end the test for good."""
+
+    default_url = "https://statsigapi.net"
+    token_header = "STATSIG-API-KEY"  # noqa: S105 - no secret
+    headers: ClassVar[Mapping[str, str]] = {"STATSIG-API-VERSION": "20240601"}
+    pause_s = 0.6  # about 1,800 changes are allowed in 15 minutes
+    needs = ("FLAGS_TOKEN",)
+
+    def roll_back(self, rollback: Rollback) -> str:
+        path = url_path("/console/v1/experiments/{}", rollback.signal.flag_key)
+        try:
+            experiment = self.api.get(path)["data"]
+        except NotFound:
+            return self._disable_gate(rollback)
+        if experiment["status"] not in {"active", "assignment_stopped"}:
+            raise RollbackRefused(f"the experiment's status in Statsig is {experiment['status']}; change it by hand")
+
+        names = _harmful_groups(rollback, experiment["groups"])
+        groups = f"the group {' and '.join(names)} in Statsig"
+        rollback.authorize(round(experiment["lastModifiedTime"] * 1000), f"disable {groups}", _DEFAULTS)
+        self.api.send("POST", f"{path}/disable_groups", {"group_names": names})
+        return f"Disabled {groups}, so its users get {_DEFAULTS}"
+
+    def _disable_gate(self, rollback: Rollback) -> str:
+        path = url_path("/console/v1/gates/{}", rollback.signal.flag_key)
+        gate = self.api.get(path)["data"]
+        rollback.check_disabling()
+        rollback.authorize(round(gate["lastModifiedTime"] * 1000), "disable the gate in Statsig", "false")
+        self.api.send("PUT", f"{path}/disable")
+        return "Disabled the gate in Statsig, so users get false"
+
+
+def _harmful_groups(rollback: Rollback, groups: Sequence[Json]) -> list[str]:
+    """Return the names of the groups to disable. Of just two groups, the one beside control needs no matching name."""
+    variations = {group["name"]: _variations(rollback, group) for group in groups}
+    if harmful := [name for name in variations if variations[name] == {rollback.signal.variation}]:
+        return harmful
+
+    others = [name for name in variations if name.lower() != "control" and rollback.target not in variations[name]]
+    if len(others) == len(groups) - 1 == 1 and not variations[others[0]]:
+        return others
+    raise RollbackRefused(f"no group in Statsig is {rollback.signal.variation}; give its group this name")
+
+
+def _variations(rollback: Rollback, group: Json) -> set[str]:
+    """Return what a group stands for in the flag file: by its name, or else by its parameters."""
+    name, parameters = group["name"], group.get("parameterValues") or {}
+    return rollback.variations(name, None) or rollback.variations(name.lower(), parameters)

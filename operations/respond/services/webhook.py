@@ -1,0 +1,18 @@
+"""Rolls a flag back through a webhook."""
+
+import json
+
+from operations.respond.rollback import Rollback
+from operations.respond.services.base import HttpService
+
+
+class Webhook(HttpService):
+    """The receiver knows when the flag was changed, and decides."""
+
+    token_prefix = "Bearer "  # noqa: S105 - no secret
+    needs = ()
+
+    def roll_back(self, rollback: Rollback) -> str:
+        rollback.authorize(0, "post the signal to the webhook", "what its receiver chooses")
+        self.api.send("POST", "", json.loads(rollback.signal.to_bytes()))
+        return "Posted the signal to the webhook"

@@ -1,0 +1,86 @@
+"""With the real SDKs of Statsig and Optimizely, only users who are in the test are assigned."""
+
+from collections import Counter
+from contextlib import suppress
+
+import pytest
+
+from contracts.events import HEARTBEAT_EVENT, HEARTBEAT_UNIT_PREFIX
+from evidence_client import Assignment, Assignments, Evidence, MemoryPublisher
+from evidence_client.optimizely import Decisions
+from evidence_client.statsig import Experiments
+from tests.client.flag_sdks import KEY, core, legacy, optimizely_sdk, statsig_core, statsig_legacy, statsig_specs
+
+USERS = [f"user {number}" for number in range(1000)]
+both_sdks = pytest.mark.parametrize(("start", "package"), [(statsig_core, core), (statsig_legacy, legacy)])
+
+
+@pytest.fixture
+def assignments():
+    return Assignments({KEY: "user"}, attributes=["plan"])
+
+
+def assert_a_fifth_is_split_evenly(assigned):
+    counts = Counter((each.variation, each.promised.model_route) for each in assigned if each)
+    assert counts == pytest.approx({("control", "a"): 100, ("candidate", "b"): 100}, abs=25)
+
+
+def by_statsig(sdk, assignments, user):
+    return Experiments(sdk, assignments, {"Test": "candidate"}).assignment(user, sdk.get_experiment(user, KEY))
+
+
+@both_sdks
+def test_statsig_assigns_neither_users_outside_the_test_nor_overrides(start, package, assignments):
+    with start(statsig_specs(20)) as sdk:
+        assert_a_fifth_is_split_evenly(by_statsig(sdk, assignments, package.StatsigUser(user)) for user in USERS)
+        assert sdk.get_experiment(package.StatsigUser("staff"), KEY).group_name == "Test"
+        assert by_statsig(sdk, assignments, package.StatsigUser("staff")) is None
+
+
+@both_sdks
+def test_statsig_assigns_by_the_id_type_until_a_decision(start, package, assignments):
+    user = package.StatsigUser("u", custom_ids={"accountID": "acme"}, custom={"plan": "pro", "email": "a@b.c"})
+    with start(statsig_specs(100, id_type="accountID")) as sdk:
+        assignment = by_statsig(sdk, assignments, user)
+        assert (assignment.unit_id, assignment.attributes) == ("acme", {"plan": "pro"})
+        assert by_statsig(sdk, assignments, package.StatsigUser("without an account")) is None
+    with start(statsig_specs(100, id_type="accountID", is_decided=True)) as sdk:
+        assert by_statsig(sdk, assignments, user) is assignments.of(KEY, "acme") is None
+
+
+def test_optimizely_assigns_only_by_experiments_and_named_deliveries(assignments):
+    with optimizely_sdk(20) as sdk:
+        decisions = [sdk.create_user_context(user, {"plan": "pro"}).decide(KEY) for user in USERS]
+        assert sum(each.variation_key == "control" for each in decisions) > 850
+        assert_a_fifth_is_split_evenly(map(Decisions(sdk, assignments).assignment, decisions))
+        with_delivery = Decisions(sdk, assignments, deliveries=["everyone"])
+        assert all(with_delivery.assignment(each).attributes == {"plan": "pro"} for each in decisions)
+        unknown = sdk.create_user_context("u").decide("unknown")
+        assert Decisions(sdk, Assignments({"unknown": "user"})).assignment(unknown) is None
+
+
+def test_a_wrong_argument_is_logged_and_does_not_reach_the_request(assignments, caplog):
+    assert Decisions(None, assignments).assignment("control") is None
+    assert Experiments(None, assignments).assignment(None, "Test") is None
+    assert caplog.text.count("assigns nothing") == 2
+
+
+def test_heartbeats_follow_the_last_exposure_for_an_hour_while_requests_are_answered():
+    now, published = 1.8e9, MemoryPublisher()
+    evidence = Evidence(published, clock=lambda: now)
+
+    def heartbeats_after(seconds, assignment=None, *, fails=False):
+        nonlocal now
+        now += seconds
+        with suppress(TimeoutError), evidence.run(assignment) as run:
+            if fails:
+                raise TimeoutError
+            run.executed(model_route="a")
+        return len(published.outcomes)
+
+    assert heartbeats_after(60) == heartbeats_after(60, Assignment(KEY, "u", "control", "user")) == 0
+    assert [heartbeats_after(seconds) for seconds in (9, 1, 9, 1)] == [0, 1, 1, 2]
+    assert heartbeats_after(60, fails=True) == heartbeats_after(3600) == 2
+    assert {(each["event"], each["unitId"]) for each in published.outcomes} == {
+        (HEARTBEAT_EVENT, HEARTBEAT_UNIT_PREFIX + KEY)
+    }
