@@ -4,6 +4,7 @@
 """
 
 import argparse
+import re
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
@@ -58,11 +59,16 @@ class Release:
     """How many times later than control's the candidate's good and bad outcomes come."""
     has_outage: bool = False
     """Whether both variations are much worse for two and a half hours on day 6."""
+    per_call: bool = False
+    """Whether the metrics have `aggregate: each` and a window of seven days."""
+    calls: tuple[int, int] = (1, 1)
+    """Per visit, of control and of the candidate."""
 
 
-def detector_of(metric: MetricName) -> Comparison:
+def detector_of(metric: MetricName, *, per_call: bool = False) -> Comparison:
     """Return the only rule of a flag."""
-    [detector] = detectors_of(load_contract(f"{FLAG}    worse: {{metric: {metric}, worseBy: {MARGINS[metric]}}}", "f"))
+    flag = re.sub(r"aggregate: \w+, window: \w+", "aggregate: each, window: 7d", FLAG) if per_call else FLAG
+    [detector] = detectors_of(load_contract(f"{flag}    worse: {{metric: {metric}, worseBy: {MARGINS[metric]}}}", "f"))
     assert isinstance(detector, Comparison)
     return detector
 
@@ -77,6 +83,8 @@ def traffic(release: Release, length: int, rng: np.random.Generator) -> Observat
 
     split = release.split or np.select([time < 2 * DAY, time < 6 * DAY], [0.05, 0.2], 0.5)
     is_candidate = rng.random(users)[user] < split
+    calls = np.take(release.calls, is_candidate)
+    time, user, is_candidate = (np.repeat(column, calls) for column in (time, user, is_candidate))
     value, is_bad = _values(release, time, is_candidate, rng.standard_normal(users)[user], rng)
 
     slowness = np.where(is_candidate, np.where(is_bad, release.bad_delay, release.good_delay), 1)
@@ -105,22 +113,25 @@ def _values(
 
 
 def fires(release: Release, rng: np.random.Generator, length: int = _DAYS * DAY) -> bool:
-    """Return whether the rule fires in a release: with a look every five minutes at first, and then every hour."""
-    detector, seen = detector_of(release.metric), traffic(release, length, rng)
+    """Return whether the rule fires in a release: with a look every five minutes at first, then every six hours."""
+    detector, seen = detector_of(release.metric, per_call=release.per_call), traffic(release, length, rng)
     early = detector.watch(seen.at(seen.time < 4 * HOUR), TimeRange(0, 4 * HOUR))
-    whole = _Hourly(detector.contract, detector.name, detector.rule).watch(seen, TimeRange(0, length))
+    whole = _Sparse(detector.contract, detector.name, detector.rule).watch(seen, TimeRange(0, length))
     return any(watch.closeness.max() >= 1 for watch in (*early, *whole))
 
 
-class _Hourly(Comparison):
-    most_looks = _DAYS * 24
+class _Sparse(Comparison):
+    most_looks = _DAYS * 4  # each look tests the evidence after every open cohort
 
 
 def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
     """Return the hours from the onset of harm to its signal, with a look every five minutes; infinite after 2 days."""
-    detector, seen = detector_of(release.metric), traffic(release, release.onset + _PATIENCE, rng)
+    detector, seen = (
+        detector_of(release.metric, per_call=release.per_call),
+        traffic(release, release.onset + _PATIENCE, rng),
+    )
     stretch = TimeRange(0, 0)
-    for until in [*range(DAY, release.onset + 1, DAY), *range(release.onset, release.onset + _PATIENCE + 1, 6 * HOUR)]:
+    for until in [*range(DAY, release.onset + 1, DAY), *range(release.onset, release.onset + _PATIENCE + 1, 2 * HOUR)]:
         recent = seen.at((seen.time >= stretch.until - detector.reach) & (seen.time < until))
         stretch = stretch._replace(since=stretch.until, until=until)
         settled = dict[Scope, SavedState]()
@@ -131,6 +142,17 @@ def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
     return np.inf
 
 
+_USERS: Final = Release(returning=1, per_call=True)
+
+HARMFUL: Final = {
+    "4 margins from day 0": Release(harm=4),
+    "4 margins from day 5": Release(harm=4, onset=5 * DAY),
+    "4 margins from day 0, candidate at 5%": Release(split=0.05, harm=4),
+    "2 margins from day 0": Release(harm=2),
+    "10 margins from day 5": Release(harm=10, onset=5 * DAY),
+    "`each`, 5,000 users; 4 margins from day 5": replace(_USERS, harm=4, onset=5 * DAY),
+}
+
 HARMLESS: Final = {
     "equal, 50:50": Release(),
     "equal, ramp": Release(split=None),
@@ -138,6 +160,8 @@ HARMLESS: Final = {
     "equal; bad outcomes come 12 times later": Release(split=None, bad_delay=12),
     "equal; all visits by 1,000 users": Release(returning=1, regulars=1_000),
     "worse by exactly the margin, ramp": Release(split=None, harm=1),
+    "`each`, 200 users; equal": replace(_USERS, regulars=200, per_minute=5),
+    "`each`; equal, ramp, a fifth of the calls": Release(split=None, per_call=True, calls=(5, 1), per_minute=2),
 }
 
 
@@ -150,11 +174,11 @@ def _main() -> None:
     head = f"{' | '.join(MARGINS)} |\n|---|---:|---:|---:|"
 
     print(f"| hours to a signal, median | {head}")
-    for harm, split, day in ((4, 0.5, 0), (4, 0.5, 5), (4, 0.05, 0), (2, 0.5, 0), (10, 0.5, 5)):
-        releases = [Release(metric, split, harm, day * DAY) for metric in MARGINS]
+    for name, harmful in HARMFUL.items():
+        releases = [replace(harmful, metric=metric) for metric in MARGINS]
         hours = [np.median([hours_to_signal(each, rng) for _ in range(options.harmful)]) for each in releases]
         cells = " | ".join(f"{each:.1f}" if np.isfinite(each) else "over 48" for each in hours)
-        print(f"| {harm} margins from day {day}, candidate at {split:.0%} | {cells} |", flush=True)
+        print(f"| {name} | {cells} |", flush=True)
 
     print(f"\n| false rollbacks in {options.harmless} releases each | {head}")
     for name, harmless in HARMLESS.items():

@@ -5,7 +5,7 @@ import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import groupby, pairwise
+from itertools import chain, groupby, pairwise
 from operator import itemgetter
 from sys import intern
 from typing import Any, Final
@@ -122,6 +122,7 @@ def compare_units(
             if found["removed_units"] or any(offset < starts.get(topic, 0) for topic, offset in named):
                 report.count("facts", "units left out")
                 continue
+            _allow_former_numbers(found)
             joined, still_open = join(
                 history.arrivals(found.pop("records"), named), closes, history.contracts, partition
             )
@@ -129,6 +130,7 @@ def compare_units(
                 joined.unjoined, found["unjoined"] = map(_as_outside_window, (joined.unjoined, found["unjoined"]))
             _allow_former_drift(joined.facts, joined.events, found["facts"], history.contracts)
             _allow_former_order(joined.facts, joined.events, found["facts"], history.contracts)
+            _allow_former_shares(joined.facts, joined.events, found["facts"], history.contracts)
             for table in _KEYS:
                 expected, rows_found = (
                     history.kept(flag_key, table, some) for some in (getattr(joined, table), found[table])
@@ -219,6 +221,42 @@ def _allow_former_order(
                 former = values[0] if metric.aggregate == "first" else values[-1]
                 if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
                     fact["metrics"][metric.name] = found[metric.name]
+
+
+def _allow_former_numbers(found: Mapping[str, Any]) -> None:
+    """Expect only the number of a text such as "1.10" where a release before 0.4.0 has not kept its spelling."""
+    spelled = {
+        (event.topic, event.offset): event
+        for event in found["records"]
+        if event.attributes and not event.attributes.keys().isdisjoint(event.values)
+    }
+    for row in chain(found["events"], found["unjoined"]) if spelled else ():
+        if event := spelled.get(_position(row)):
+            lost = event.values.keys() - (row["attributes"] or {}).keys()
+            event.attributes = {name: text for name, text in event.attributes.items() if name not in lost}
+
+
+def _allow_former_shares(
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Expect the proportion of calls of releases before 0.4.0, in which a -1 cancelled a yes."""
+    stored_metrics = {_KEYS["facts"](row): row["metrics"] for row in stored}
+    for fact in facts:
+        found = stored_metrics.get(_KEYS["facts"](fact)) or {}
+        window = (fact["variation"], fact["window_start"], "outcome")
+        for metric in contracts[fact["contract_version"]].fact_metrics if found != fact["metrics"] else ():
+            if not (metric.per_call and metric.kind == "proportion" and metric.name in found):
+                continue
+            values = [
+                row["values"][metric.field]
+                for row in events
+                if (row["variation"], row["window_start"], row["kind"]) == window and not row["mismatched"]
+                if row["event"] == metric.event and metric.field in row["values"]
+                if metric.least_age <= row["event_time"] - fact["window_start"] < metric.window_us
+                if all(condition.holds(row["attributes"], row["values"]) for condition in metric.where)
+            ]
+            if values and abs(found[metric.name] - min(max(sum(values) / len(values), 0), 1)) < _ROUNDING:
+                fact["metrics"][metric.name] = found[metric.name]
 
 
 def _compare(table: str, expected: RowList, found: Iterable[TableRow], partition: int, report: Report) -> None:

@@ -87,7 +87,8 @@ class Decoder:
         self._judge = RecordJudge(book, max_value_bytes, max_future_us)
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
-        self._spellings = {kind: Spellings(kind, reader) for kind, reader in self._readers.items()}
+        kept = {name for contract in book for name in contract.named_fields}
+        self._spellings = {kind: Spellings(kind, reader, kept) for kind, reader in self._readers.items()}
         self._insights = {kind: Insights(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
 
@@ -199,12 +200,14 @@ class Decoder:
                 elif fields is not None:
                     odd[row] = fields
                 structs.append(read)
-                if not spelled:
-                    for read, fields in self._read_envelopes(kind, records, row + 1):
-                        if fields is not None:
-                            odd[len(structs)] = fields
-                        structs.append(read)
-                        next(rest)
+                if spelled and not fields:
+                    continue
+                alike = spellings.read_odd(texts, row + 1) if spelled else self._read_envelopes(kind, records, row + 1)
+                for read, fields in alike:
+                    if fields is not None:
+                        odd[len(structs)] = fields
+                    structs.append(read)
+                    next(rest)
         if reader.blank is not known:  # it learned names, for which the structs before that have no fields
             return self._read(kind, records, texts, now_us)
         return structs, refused, odd

@@ -5,7 +5,7 @@ struct of its own. That has the producer's names, and takes any value where the 
 through the rules of `contracts.wire_forms`: 1 to 4 µs for an event, instead of 40.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import isnan, nan
@@ -21,6 +21,7 @@ from contracts.wire_forms import (
     FieldReader,
     Json,
     OddField,
+    as_number,
     field_meant,
     is_other_kind,
     read_other,
@@ -82,8 +83,12 @@ class Spelling:
 class Spellings:
     """The spellings that one kind of event comes in."""
 
-    def __init__(self, kind: Kind, reader: FastReader) -> None:
-        """Start without any; `reader` knows the names of metrics, and checks the results."""
+    def __init__(self, kind: Kind, reader: FastReader, kept: Collection[str] = ()) -> None:
+        """Start without any; `reader` knows the names of metrics, and checks the results.
+
+        Only the odd fields that are `kept` need their own text.
+        """
+        self._kept = kept
         self._kind = kind
         self._reader = reader
         self._spellings: list[Spelling] = []
@@ -101,6 +106,15 @@ class Spellings:
                 continue
         return None
 
+    def read_odd(self, texts: Sequence[bytes | None], first: int) -> Iterator[Spelled]:
+        """Read on from a row for as long as events have odd fields. The fast reader would fail at each of them."""
+        for row in range(first, len(texts)):
+            text = texts[row]
+            spelled = text and self.read(text)
+            if not spelled or not spelled[1]:
+                return
+            yield spelled
+
     def learn(self, given: Mapping[str, Json] | None) -> None:
         """Learn the spelling of an event that the model has accepted, and the names that the reader has learned."""
         before = [*self._spellings]
@@ -108,7 +122,7 @@ class Spellings:
             self._add(spelling)
         if self._spellings != before or self._compiled_for is not self._reader.fields:
             self._compiled_for = self._reader.fields
-            self._readers = [_compile(self._kind, spelling, self._reader) for spelling in self._spellings]
+            self._readers = [_compile(self._kind, spelling, self._reader, self._kept) for spelling in self._spellings]
 
     def _add(self, new: Spelling) -> None:
         if not new.loose and all(meant == name for meant, name in new.names.items()):
@@ -128,7 +142,7 @@ def _is_same(standard: Json, given: Json) -> bool:
     return standard == given and isinstance(standard, bool) == isinstance(given, bool)
 
 
-def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[bytes], Spelled]:
+def _compile(kind: Kind, spelling: Spelling, reader: FastReader, kept: Collection[str]) -> Callable[[bytes], Spelled]:
     """Return a function that reads JSON texts in a spelling, and raises ValueError for those that it cannot."""
     readers = FIELD_READERS[kind]
     renamed = set(spelling.names.values()).difference(readers)
@@ -153,7 +167,7 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[by
 
     for number, name in enumerate(sorted(spelling.loose.difference(reader.fields))):
         fields[name] = StructField(f"other_{number}", Any, _ABSENT)
-        steps.append((f"other_{number}", _ignoring(kind, name)))
+        steps.append((f"other_{number}", _ignoring(kind, name, is_kept=name in kept)))
 
     decode = msgspec.json.Decoder(define_struct(fields)).decode
     if foreign := resembled(kind, fields.keys()):
@@ -197,7 +211,7 @@ def _metric(name: str, value: Json, odd: list[OddField]) -> float:
     return nan if number is None else number
 
 
-def _ignoring(kind: Kind, name: str) -> FieldReader:
+def _ignoring(kind: Kind, name: str, *, is_kept: bool) -> FieldReader:
     """Return the step for a field that is no part of the event. It often has the same text as in the event before."""
     last_text: str | None = None
     last_odd: list[OddField] = []
@@ -206,7 +220,9 @@ def _ignoring(kind: Kind, name: str) -> FieldReader:
         nonlocal last_text, last_odd
         if value is _ABSENT:
             return
-        if last_text is None or value != last_text:
+        # Texts such as trace IDs differ in each event, but are ignored for the same reason.
+        is_alike = last_text and (value == last_text or (not is_kept and value and type(as_number(value)) is str))
+        if not is_alike:
             found: list[OddField] = []
             if read_other(kind, name, value, found) is not None:
                 raise ValueError("a metric that the reader has not learned")

@@ -15,7 +15,7 @@ from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import Coded, times
 from sinks.formats.file_index import ANY_FLAG, flag_tag
-from sinks.formats.segments import stored
+from sinks.formats.segments import hashed, stored
 from sinks.formats.tables import TABLES, day_of, read_table_file
 from sinks.storage import Storage
 
@@ -146,11 +146,12 @@ class NewEvents:
         columns = ["flag_key", *sorted(self.wanted.columns), *(_PLACE.names if first else ())]
         if isinstance(file, SegmentRef):
             source, generation = SEGMENTS, "origin_generation"
-            batches = stored(file, self.storage.source(file)).tables([*columns, "unit_hash", generation])
+            columns = ["unit_hash" if name == "unit_id" else name for name in (*columns, generation)]
+            batches = stored(file, self.storage.source(file)).tables(columns)
         else:
             source, generation = file.table, "generation"
             columns = TABLES[source].names if source == WITHOUT_FLAG else [*columns, generation]
-            batches = read_table_file(self.storage, file, columns)
+            batches = map(hashed, read_table_file(self.storage, file, columns))
 
         for events in batches:
             is_new = times(events["event_time"]) >= self.wanted.since

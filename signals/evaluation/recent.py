@@ -133,9 +133,14 @@ def _observe(
             yield detector, detector.observe_without_flag(events)
         return
 
-    flag = Coded.of(events["flag_key"])
-    for code, flag_key in enumerate(flag.values):
-        if own := [detector for detector in readers if detector.contract.flag_key == flag_key]:
-            rows = events if len(flag.values) == 1 else events.take(np.flatnonzero(flag.codes == code))
-            for detector in own:
-                yield detector, detector.observe(rows)
+    groups = Coded.of(events["flag_key"]).paired(Coded.of(events["kind"]))
+    for code, (flag_key, kind) in enumerate(groups.values):
+        own = [detector for detector in readers if detector.contract.flag_key == flag_key]
+        rows = events.take(np.flatnonzero(groups.codes == code)) if own else events
+        observed: dict[object, Observations] = {}
+        for detector in own:
+            # Rules on one metric read its outcomes alike.
+            question = detector if kind == "exposure" else getattr(detector.rule, "metric", detector)
+            if question not in observed:
+                observed[question] = detector.observe(rows)
+            yield detector, observed[question]

@@ -37,9 +37,6 @@ _SLACK: Final = 10_000_000
 _FIRST: Final = HOUR
 """How far back windows are judged on a lake that is older than its rules, in µs."""
 
-_SLICE: Final = 2 * HOUR
-"""The longest span that is judged at once after an outage, in µs, so that it fits into memory."""
-
 _LONGEST: Final = DAY
 """The age up to which windows are judged, in µs; `evidence backtest` judges older ones."""
 
@@ -118,8 +115,8 @@ class Evaluator:
         since = max(until - _FIRST if judged is None else judged, now - _LONGEST)
         window_rules = [detector for detector in detectors if not isinstance(detector, AgainstControl)]
         failed: set[str] = set()
-        for start in range(since, until, _SLICE):
-            yield from self._judge_windows(window_rules, start, min(start + _SLICE, until), failed)
+        if since < until:
+            yield from self._judge_windows(window_rules, since, until, failed)
         self.read_through = until
         self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed}
         if judged is None or until >= judged + SLOW_STEP:  # windows after it are judged again, with late events

@@ -83,7 +83,7 @@ class SevereIssue(Detector[GuardrailRule]):
         reports = events.filter(pa.array(self.is_reported(events)))
         reported = self.as_observations(reports, time=published_at(reports))  # people may confirm an issue days later
         reported = replace(reported, unit=np.zeros_like(reported.unit))  # so that every sample of units has them
-        exposures = events.select(["event_time", "unit_id", "variation"]).filter(pc.equal(events["kind"], "exposure"))
+        exposures = events.filter(pc.equal(events["kind"], "exposure"))
         return together([reported, self.as_observations(exposures, np.zeros(len(exposures)))])
 
     def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:

@@ -88,6 +88,9 @@ _NONE: Final = Observations(np.empty(0, np.int64), np.empty(0, np.int64), np.emp
 
 def together(parts: Sequence[Observations]) -> Observations:
     """Return the events of all parts."""
+    filled = [*filter(len, parts)]
+    if len(filled) == 1:
+        return filled[0]
     return Observations(*(np.concatenate([getattr(part, name) for part in (_NONE, *parts)]) for name in _COLUMNS))
 
 

@@ -63,8 +63,12 @@ def observe_exposures(
     contract: Contract, metric: Metric | Ratio, events: pa.Table, segment: Integers | int = 0
 ) -> Observations:
     """Return the exposures among a flag's events. Those that take part in the test have the label `segment`."""
+    is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
+    if not is_exposure.any():
+        return together([])
+
     rows = observe_rows(contract, events)
-    is_exposure = Coded.of(events["kind"]).where("exposure".__eq__) & (rows.variation >= 0)
+    is_exposure &= rows.variation >= 0
     if metric.unit:
         owners = lookup(events["attributes"], metric.unit)
         is_exposure &= np.asarray(owners.is_valid())
@@ -92,7 +96,9 @@ def observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Tabl
         is_read = Coded.of(events["kind"]).where(part.reads.__eq__) & name.where(
             lambda name, part=part: name == part.event
         )
-        read = events.filter(pa.array(is_read))
+        if not is_read.any():
+            continue
+        read = events if is_read.all() else events.filter(pa.array(is_read))
 
         rows = replace(observe_rows(contract, read), value=_read_values(part, read), key=duplicate_keys(read))
         rows.label[:] = number
