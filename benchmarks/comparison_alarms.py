@@ -116,12 +116,8 @@ def fires(release: Release, rng: np.random.Generator, length: int = _DAYS * DAY)
     """Return whether the rule fires in a release: with a look every five minutes at first, then every six hours."""
     detector, seen = detector_of(release.metric, per_call=release.per_call), traffic(release, length, rng)
     early = detector.watch(seen.at(seen.time < 4 * HOUR), TimeRange(0, 4 * HOUR))
-    whole = _Sparse(detector.contract, detector.name, detector.rule).watch(seen, TimeRange(0, length))
+    whole = detector.watch(seen, TimeRange(0, length, most_looks=_DAYS * 4))  # a look tests every open cohort
     return any(watch.closeness.max() >= 1 for watch in (*early, *whole))
-
-
-class _Sparse(Comparison):
-    most_looks = _DAYS * 4  # each look tests the evidence after every open cohort
 
 
 def hours_to_signal(release: Release, rng: np.random.Generator) -> float:

@@ -36,6 +36,7 @@ from sinks.views import connect
 Json = dict[str, Any]
 
 _BATCH: Final = 250_000  # events that are in memory with all their columns
+_SEARCH_LOOKS: Final = 100  # for each other margin of a comparison; a look tests all open cohorts, so few are enough
 _POINTS: Final = 240  # of a curve
 
 _OF_FLAG: Final = """
@@ -150,7 +151,8 @@ def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
 
 def _rule(detector: Detector[Any], history: History) -> Json:
     scale, watches = detector.scale(), history.watches(detector)
-    changes = detector.episodes(*history.judged_by(detector), {})
+    has_fired = any(watch.closeness.max() >= 1 for watch in watches)
+    changes = detector.episodes(*history.judged_by(detector), {}) if has_fired else ()
     signals = {signal.id: signal for signal in changes}  # as they were in the end
     units = max((int(np.max(each.numbers.get("units", scale.units))) for each in watches), default=0)
     worst = min if scale.worse == "below" else max
@@ -176,7 +178,7 @@ def _rule(detector: Detector[Any], history: History) -> Json:
         "minimum_units": scale.units,
         "most_units": units,
         "reached": {"value": value, "variation": variation},
-        "quiet": _quiet(detector, scale.bounds, history) if units >= scale.units else None,
+        "quiet": _quiet(detector, scale.bounds, history, has_fired=has_fired) if units >= scale.units else None,
         "fired": [
             signal.model_dump(mode="json", by_alias=True)
             for signal in sorted(signals.values(), key=lambda each: each.time)
@@ -200,13 +202,15 @@ def _points(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[
     return points
 
 
-def _quiet(detector: Detector[Any], bounds: Sequence[float], history: History) -> float | None:
+def _quiet(detector: Detector[Any], bounds: Sequence[float], history: History, *, has_fired: bool) -> float | None:
     """Return the strictest of these bounds with which the rule would not have fired; that of silence in µs."""
+    seen, stretch = history.judged_by(detector)
 
     def is_quiet(bound: float) -> bool:
-        return all(
-            each.closeness.max() < 1 for each in history.watches(detector.with_rule(**{detector.bound_field: bound}))
-        )
+        if bound == detector.bound:
+            return not has_fired
+        other = detector.with_rule(**{detector.bound_field: bound})
+        return all(watch.closeness.max() < 1 for watch in other.watch(seen, stretch._replace(most_looks=_SEARCH_LOOKS)))
 
     place = bisect_left(bounds, True, key=is_quiet)  # noqa: FBT003
     return bounds[place] if place < len(bounds) else None

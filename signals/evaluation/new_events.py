@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import TIMESTAMP, Kind
+from contracts.columns import EVENT, TIMESTAMP, Kind
 from contracts.durations import DAY
 from signals.signal import OffsetRange, Signal
 from sinks.committing.archives import table_files
@@ -24,6 +24,8 @@ WITHOUT_FLAG: Final = "unit_events"
 """Sources of events. The others are the tables of closed windows."""
 
 _TABLES: Final = ("events", "unjoined", WITHOUT_FLAG)
+
+_CODED: Final = [column.name for column in EVENT if pa.types.is_dictionary(column.type)]
 
 _AT_ONCE: Final = 250_000
 """Events that are in memory with all their columns. Smaller batches take longer, since each has a cost per rule."""
@@ -151,7 +153,7 @@ class NewEvents:
         else:
             source, generation = file.table, "generation"
             columns = TABLES[source].names if source == WITHOUT_FLAG else [*columns, generation]
-            batches = map(hashed, read_table_file(self.storage, file, columns))
+            batches = read_table_file(self.storage, file, columns, _CODED)
 
         for events in batches:
             is_new = times(events["event_time"]) >= self.wanted.since
@@ -196,4 +198,5 @@ def find_offsets(
 def _take_batches(waiting: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:
     for source in sorted(waiting, key=WITHOUT_FLAG.__eq__):
         tables = waiting.pop(source)
-        yield source, pa.concat_tables(tables, promote_options="default").unify_dictionaries().combine_chunks()
+        events = pa.concat_tables(tables, promote_options="default").unify_dictionaries().combine_chunks()
+        yield source, events if source == SEGMENTS else hashed(events).drop_columns("unit_id")

@@ -56,7 +56,7 @@ class AgainstControl(Detector[_Rule]):
         return replace(self, other_tests=frozenset(version.version for version in own if not is_same_test(version)))
 
     def observe(self, events: pa.Table) -> Observations:
-        exposures = observe_exposures(self.contract, self.metric, events, self.label(events))
+        exposures = observe_exposures(self.contract, self.metric, events, self.label)
         return together([exposures, observe_readings(self.contract, self.metric, events)])
 
     def observe_without_flag(self, events: pa.Table) -> Observations:

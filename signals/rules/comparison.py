@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import ClassVar, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 import numpy as np
 
@@ -52,9 +52,6 @@ class Comparison(AgainstControl[ComparisonRule]):
     kind = "comparison"
     interval = SLOW_STEP
 
-    most_looks: ClassVar[int] = 600
-    """Of a longer time range, only every second look is taken, or every third, and so on."""
-
     @property
     def bound(self) -> float:
         return self.rule.worse_by.amount
@@ -92,7 +89,7 @@ class Comparison(AgainstControl[ComparisonRule]):
         times = stretch.ends(self.interval)
         if not len(times):
             return
-        times = times[:: -math.ceil(len(times) / self.most_looks)][::-1]
+        times = times[:: -math.ceil(len(times) / stretch.most_looks)][::-1]
         timeline = Timeline(self.contract, self.metric, seen)
         entries = timeline.repeated_entries()
 

@@ -66,6 +66,8 @@ class TimeRange(NamedTuple):
     states: Mapping[Scope, SavedState] = MappingProxyType({})
     known_until: int = NEVER
     """Up to when the tables of the rule's metric are complete."""
+    most_looks: int = 600
+    """Of a comparison with control. In a longer range, it takes only every second look, or every third."""
 
     def state_of(self, scope: Scope) -> SavedState:
         """Return what earlier units have shown. A scope starts over when its signal has ended."""
@@ -150,10 +152,13 @@ class Detector(ABC, Generic[Rule]):
     """The versions of the flag file that tested something else."""
 
     kind: ClassVar[RuleKind]
-    reads: ClassVar[Kind | None] = None
-    """The kind of events that its signals are about, if it is one."""
     reads_tables: ClassVar[bool] = False
     """Whether it needs the events of closed windows too, and those without a flag."""
+
+    @property
+    def reads(self) -> Kind | None:
+        """The kind of events that its signals are about, if it is one."""
+        return None
 
     @property
     def bound_field(self) -> str:

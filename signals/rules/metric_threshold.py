@@ -4,6 +4,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from contracts.columns import Kind
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.figures import percent
 from contracts.flag_files import MetricRule
@@ -29,13 +30,16 @@ class MetricThreshold(Threshold[MetricRule]):
     """Compares a metric with a threshold. A quantile is beyond it if too many of its values are."""
 
     kind = "metric"
-    reads = "outcome"
     reads_tables = True
 
     @property
     def metric(self) -> Metric:
         [metric] = self.contract.metric(self.rule.metric).parts
         return metric
+
+    @property
+    def reads(self) -> Kind:
+        return "guardrail" if self.metric.reads == "guardrail" else "outcome"
 
     @property
     def columns(self) -> set[str]:

@@ -16,8 +16,8 @@ from signals.rules.detector import Scale, by_variation, during, events_of
 from signals.rules.thresholds import Threshold, round_numbers
 from signals.signal import Signal
 from signals.statistics.windows import NEVER
-from sinks.formats.arrays import Booleans
-from sinks.unit_values.observations import Observations
+from sinks.formats.arrays import Booleans, Coded
+from sinks.unit_values.observations import Observations, together
 from sinks.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
 from sinks.unit_values.query import is_excluded_sql
 from sinks.unit_values.requests import NO_TRACE, find_evaluations, find_last_attempts
@@ -90,7 +90,10 @@ class RequestThreshold(Threshold[_Rule]):
 
     def observe(self, events: pa.Table) -> Observations:
         """Return the exposures, with their marks as label, and the name of their event as rank."""
-        exposures = events.filter(pc.equal(events["kind"], "exposure"))
+        is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
+        if not is_exposure.any():
+            return together([])
+        exposures = events if is_exposure.all() else events.filter(pa.array(is_exposure))
         attempts = replace(observe_rows(self.contract, exposures), rank=hash_texts(exposures["event"]))
         for column in REPORTED:
             attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE

@@ -28,10 +28,11 @@ class Coded:
     @classmethod
     def of(cls, column: pa.ChunkedArray | pa.Array) -> "Coded":
         """Return a column of texts; None stands for null."""
-        array = column.combine_chunks() if isinstance(column, pa.ChunkedArray) else column
-        coded = array.dictionary_encode()
-        codes = coded.indices.fill_null(len(coded.dictionary)).to_numpy()
+        coded = as_array(column).dictionary_encode()
+        codes = (coded.indices.fill_null(len(coded.dictionary)) if coded.null_count else coded.indices).to_numpy()
         values = [*coded.dictionary.to_pylist(), None]
+        if len(codes) and codes.min() == codes.max():  # many columns have one value
+            return cls(np.zeros_like(codes), [values[codes[0]]])
         is_used = np.bincount(codes, minlength=len(values)) > 0  # a dictionary may have more texts than the column
         if not is_used[:-1].all():
             codes = (np.cumsum(is_used) - 1).take(codes)
@@ -70,6 +71,13 @@ def _pair(one: Coded, other: Coded) -> Coded:
     return Coded(pairs.indices.to_numpy(), [(*before[this], other.values[that]) for this, that in numbers])
 
 
+def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
+    """Return a column in one piece. Unlike `combine_chunks`, this does not copy a single chunk."""
+    if not isinstance(column, pa.ChunkedArray):
+        return column
+    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+
+
 def times(column: pa.ChunkedArray) -> Integers:
     """Return times as µs since the epoch."""
     return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
@@ -92,7 +100,7 @@ def is_shared(*keys: npt.NDArray[np.generic]) -> Booleans:
 
 def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
     """Return the keys and values of all maps, and the row of each; a null map has none."""
-    array = maps.combine_chunks()
+    array = as_array(maps)
     lists = array.cast(pa.list_(pa.struct([("key", array.type.key_type), ("value", array.type.item_type)])))
     keys, values = lists.flatten().flatten()
     return keys, values, pc.list_parent_indices(lists).to_numpy()
@@ -101,7 +109,11 @@ def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
 def lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
     """Return the value of a key in each map; null without it."""
     keys, values, row = entries(maps)
-    places = np.flatnonzero(Coded.of(keys).where(key.__eq__))
+    if pa.types.is_dictionary(keys.type):
+        is_key = np.asarray(pc.equal(keys.dictionary, key)).take(keys.indices.to_numpy())
+    else:
+        is_key = np.asarray(pc.equal(keys, key))
+    places = np.flatnonzero(is_key)
     place_of_row = np.full(len(maps), -1)
     place_of_row[row[places]] = places
     return values.take(pa.array(place_of_row, mask=place_of_row < 0))

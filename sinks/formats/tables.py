@@ -5,7 +5,7 @@ and never change; a compaction replaces many by one. The metadata of a file name
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Any, Final
@@ -178,20 +178,26 @@ def table_source(storage: Storage, file: FileRef) -> str:
         return storage.source(file.model_copy(update={"name": file.staged}))
 
 
-def read_table_file(storage: Storage, file: FileRef, columns: Iterable[str]) -> Iterator[pa.Table]:
+def read_table_file(
+    storage: Storage, file: FileRef, columns: Iterable[str], coded: Collection[str] = ()
+) -> Iterator[pa.Table]:
     """Yield a file's rows by row group, with those of the columns that its table has.
 
-    Columns that an older file lacks are null, except `generation`, which is 1.
+    Columns that an older file lacks are null, except `generation`, which is 1. Texts of the `coded` columns stay
+    dictionary codes.
     """
     schema = TABLES[file.table]
     wanted = [name for name in columns if name in schema.names]
-    source = pq.ParquetFile(table_source(storage, file))
+    path = table_source(storage, file)
+    metadata = pq.read_metadata(path)
+    source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*{*coded} & {*metadata.schema.names}])
     present = [name for name in wanted if name in source.schema_arrow.names]
     for group in range(source.num_row_groups):
-        rows = source.read_row_group(group, present)
+        rows = source.read_row_group(group, present, use_threads=False)
         for name in set(wanted) - set(present):
             default = pa.scalar(1 if name == "generation" else None, schema.field(name).type)
-            rows = rows.append_column(name, pa.repeat(default, len(rows)))
+            column = pa.repeat(default, len(rows))
+            rows = rows.append_column(name, column.dictionary_encode() if name in coded else column)
         yield rows.select(wanted)
 
 

@@ -1,5 +1,6 @@
 """Reduces events to what one metric needs: which exposures take part, which events count, and what identifies them."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -11,7 +12,7 @@ from contracts.aggregates import traits
 from contracts.conditions import OF_GUARDRAILS
 from contracts.flags import Contract, Metric, Ratio
 from contracts.placement import unit_hashes
-from sinks.formats.arrays import Booleans, Coded, Integers, entries, lookup, meet, times
+from sinks.formats.arrays import Booleans, Coded, Integers, as_array, entries, lookup, meet, times
 from sinks.unit_values.eligibility import find_excluded, is_other_unit
 from sinks.unit_values.observations import (
     ANY_VARIATION,
@@ -60,9 +61,12 @@ def observe_rows(contract: Contract, events: pa.Table) -> Observations:
 
 
 def observe_exposures(
-    contract: Contract, metric: Metric | Ratio, events: pa.Table, segment: Integers | int = 0
+    contract: Contract,
+    metric: Metric | Ratio,
+    events: pa.Table,
+    segment_of: Callable[[pa.Table], Integers | int] = lambda _: 0,
 ) -> Observations:
-    """Return the exposures among a flag's events. Those that take part in the test have the label `segment`."""
+    """Return the exposures among a flag's events. Those that take part in the test have their segment as label."""
     is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
     if not is_exposure.any():
         return together([])
@@ -77,7 +81,7 @@ def observe_exposures(
         rows.key = hash_texts(events["trace_id"])
 
     state = states_at(contract, rows.time)
-    rows.label[:] = segment
+    rows.label[:] = segment_of(events)
     rows.label[~state.where(RANDOMISED.__contains__)] = UNTESTED
     rows.label[Coded.of(events["assignment_unit"]).where(lambda name: is_other_unit(contract, name))] = UNTESTED
     rows.label[is_excluded(contract, events)] = EXCLUDED
@@ -133,6 +137,8 @@ def states_at(contract: Contract, time: Integers) -> Coded:
 
 
 def is_excluded(contract: Contract, events: pa.Table) -> Booleans:
+    if not contract.exclusions and contract.eligible_segment is None:
+        return np.zeros(len(events), bool)
     return find_excluded(Coded(np.zeros(len(events), np.int64), [contract]), events["segments"].combine_chunks())
 
 
@@ -149,7 +155,7 @@ def duplicate_keys(events: pa.Table) -> Integers:
 
 def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
     """Return a hash of each text; 0 for null."""
-    array = texts.combine_chunks() if isinstance(texts, pa.ChunkedArray) else texts
+    array = as_array(texts)
     if array.null_count == len(array):
         return np.zeros(len(array), np.int64)
     if pa.types.is_dictionary(array.type):

@@ -85,7 +85,7 @@ class SlidingUnits:
         return replace(self.events, time=self.events.time + self.delay)
 
     def stays(self, ends: Integers, length: int) -> Stays:
-        """Return the units of the windows with these ends, ascending, and this length. A window excludes its end."""
+        """Return the units of the windows with these evenly spaced ends and this length. A window excludes its end."""
         limits = ends - self.delay
         events = self.events.at((self.events.time >= limits[0] - length) & (self.events.time < limits[-1]))
         is_new = is_first(events.variation, events.unit)
@@ -93,13 +93,13 @@ class SlidingUnits:
         # A slot is one window of one unit. The unit's value changes in the slots in which an event enters or leaves.
         slots = len(ends) + 1
         first_slot = (np.cumsum(is_new) - 1) * slots
-        enters = first_slot + np.searchsorted(limits, events.time, "right")
-        leaves = first_slot + np.searchsorted(limits, events.time + length, "right")
+        enters = first_slot + _next_window(limits, events.time)
+        leaves = first_slot + _next_window(limits, events.time + length)
         changes = [enters, leaves]
         if self.enter_at_exposure:
             start = self.readings.find(events.unit[is_new], int(ends[0]))
             owner, rows = expand_ranges(start, self.readings.find(events.unit[is_new], int(ends[-1])) - start)
-            changes.append(owner * slots + np.searchsorted(ends, self.readings.rows.time[rows], "right"))
+            changes.append(owner * slots + _next_window(ends, self.readings.rows.time[rows]))
         slot = np.sort(np.concatenate(changes))
         slot = slot[is_first(slot)]
 
@@ -115,3 +115,9 @@ class SlidingUnits:
         if not metric.per_call:
             until = np.minimum(until, since + metric.window_us)
         return self.readings.between(unit, since, until)
+
+
+def _next_window(ends: Integers, time: Integers) -> Integers:
+    """Return the number of the first window that ends after each time."""
+    step = int(ends[1] - ends[0]) if len(ends) > 1 else 1
+    return np.clip((time - int(ends[0])) // step + 1, 0, len(ends))

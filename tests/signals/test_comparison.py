@@ -32,7 +32,9 @@ def rng(seed=1):
 
 
 def signals_of(detector, seen, until):
-    return [*{signal.id: signal for signal in detector.episodes(seen, TimeRange(0, until), {})}.values()]
+    return [
+        *{signal.id: signal for signal in detector.episodes(seen, TimeRange(0, until, most_looks=150), {})}.values()
+    ]
 
 
 @pytest.mark.parametrize("metric", ["solved", "cost", "latency"])
