@@ -1,3 +1,4 @@
+// A script that publishes once. In a service, use ../client-ts: `send` blocks and throws while the broker is away.
 const { Kafka, Partitioners } = require("kafkajs");
 
 const producer = new Kafka({ brokers: ["localhost:9092"] }).producer({

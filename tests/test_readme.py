@@ -27,6 +27,7 @@ PAGES: Final = (
     "README.md",
     "CHANGELOG.md",
     "client/README.md",
+    "client-ts/README.md",
     "CONTRIBUTING.md",
     *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md"))),
 )

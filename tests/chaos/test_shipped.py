@@ -16,6 +16,7 @@ from signals.store import SignalStore
 from sinks.storage import open_storage
 from tests.chaos.forms import IS_LONG
 from tests.chaos.shipped import Processes, Product, flag_file
+from tests.commands import environment, running
 from tests.conftest import missing
 from tests.integration.deployment import Deployment
 from tests.object_stores import MINIO_MISSING, minio_server
@@ -33,7 +34,7 @@ else:
     FLAGS = ["unsafe", "falling", "healthy"]
     INTERVALS = {"checkpoint_interval": "3s", "close_interval": "15s", "compact_interval": "15s"}
 
-PATIENCE_S = 420
+PATIENCE_S = 900 if IS_LONG else 300
 SOURCE = "events: [{kind: outcome, set: {event: ticket}, fields: {unitId: user, timestamp: at}}]"
 FORGOTTEN = "user_who_left"
 TROUBLE = re.compile(" ERROR |Traceback|damaged|is not known|cannot (evaluate|record|be rolled)|checked again")
@@ -104,6 +105,13 @@ class Scene:
                 found += [file] * (text.encode() in plain(file.name, file.read_bytes()))
         return found
 
+    def complete(self, *command):
+        """Run a command, which must succeed."""
+        log = self.deployment.home / f"once-{command[0]}.log"
+        with running(environment(self.deployment.settings), *command, log=log) as process:
+            self.until(lambda: process.poll() is not None, command[0])
+            assert process.returncode == 0, log.read_text()
+
     def restart(self, name, how):
         self.processes.stop(name, how)
         self.processes.start(name)
@@ -143,8 +151,7 @@ def test_the_shipped_deployment_rolls_back_planted_harm_once_through_restarts_an
         scene.run_to(0.2)
         scene.until(lambda: scene.cached_with(FORGOTTEN), "the first checkpoints")
         product.falling_back = "falling"
-        forgotten = scene.deployment.evidence("forget", FORGOTTEN)
-        assert forgotten.returncode == 0, forgotten.stdout + forgotten.stderr
+        scene.complete("forget", FORGOTTEN)
         scene.run_to(0.35)
 
         before_outage = set(scene.logs())
@@ -187,8 +194,7 @@ def assert_rolled_back_once(scene, storage, harmed):
 def assert_complete(scene, storage):
     deployment = scene.deployment
     for command in ("relay", "--stop-at-end"), ("worker", "--stop-at-end"), ("verify",):
-        ended = deployment.evidence(*command)
-        assert ended.returncode == 0, ended.stdout + ended.stderr
+        scene.complete(*command)
     assert len({row["event_id"] for row in deployment.rows("unit_events")}) == scene.product.tickets
     assert deployment.rows("facts")
     assert files_with(storage, FORGOTTEN) == []

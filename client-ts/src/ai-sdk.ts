@@ -1,0 +1,161 @@
+/** Measures the model calls of the Vercel AI SDK, whose middleware sees one format for all providers. */
+
+import { subscribe } from "node:diagnostics_channel";
+import type { Reply, Role } from "./reply.ts";
+import type { Request } from "./request.ts";
+
+/** What is read of a result, or of a part of a stream. */
+interface Part {
+  type?: string;
+  delta?: string;
+  modelId?: string;
+  response?: { modelId?: string };
+  finishReason?: { unified?: string; raw?: string };
+  providerMetadata?: { openai?: { serviceTier?: string } };
+  usage?: {
+    inputTokens?: { total?: number; cacheRead?: number; cacheWrite?: number };
+    outputTokens?: { total?: number };
+  };
+}
+
+interface Call {
+  params: { abortSignal?: AbortSignal };
+  model: { modelId: string };
+}
+
+export interface Middleware {
+  wrapGenerate<T extends object>(call: Call & { doGenerate: () => PromiseLike<T> }): Promise<T>;
+  wrapStream<T extends { stream: ReadableStream }>(call: Call & { doStream: () => PromiseLike<T> }): Promise<T>;
+}
+
+/** `streamText` returns at once and never throws. Only the SDK's tracing channel says when its last step has ended. */
+export class AiSdk {
+  readonly #current: () => Request | undefined;
+  readonly #traced = new WeakSet<Request>();
+  /** With the SDK's telemetry off, a stream that failed or called a tool holds its request until the next step. */
+  readonly #awaitingStep = new WeakMap<Request, () => void>();
+
+  constructor(current: () => Request | undefined) {
+    this.#current = current;
+    const endings = new WeakMap<object, () => void>();
+    subscribe("tracing:ai:telemetry:start", (message) => {
+      const span = message as { type: string; error?: unknown };
+      const request = current();
+      if (!request || span.type !== "streamText") return;
+      const release = request.hold();
+      this.#traced.add(request);
+      endings.set(span, () => {
+        const answer = request.replies.step.at(-1);
+        if (span.error && (!answer?.isComplete || answer.isIntermediate)) request.fail(span.error);
+        release();
+      });
+    });
+    subscribe("tracing:ai:telemetry:asyncEnd", (span) => endings.get(span as object)?.());
+  }
+
+  middleware(role: Role): Middleware {
+    return {
+      wrapGenerate: async (call) => {
+        const request = this.#current();
+        if (!request) return call.doGenerate();
+        const [result, reply] = await attempt(request, role, call, call.doGenerate);
+        read(result, reply);
+        reply.isComplete = true;
+        return result;
+      },
+      wrapStream: async (call) => {
+        const request = this.#current();
+        if (!request) return call.doStream();
+        const release = this.#holdStep(request, role, call.params.abortSignal);
+        const [result, reply] = await attempt(request, role, call, call.doStream).catch((error) => {
+          release(error?.isRetryable);
+          throw error;
+        });
+        const ended = (wasCancelled: boolean) => {
+          reply.failed ||= !reply.isComplete && !wasCancelled && !call.params.abortSignal?.aborted;
+          release(reply.isIntermediate && !reply.failed);
+        };
+        return { ...result, stream: observed(result.stream, request, reply, ended) };
+      },
+    };
+  }
+
+  #holdStep(request: Request, role: Role, signal?: AbortSignal): (mayContinue: boolean) => void {
+    const release = request.hold();
+    this.#awaitingStep.get(request)?.();
+    const aborted = () => {
+      if (role === "step") request.fail(signal?.reason, signal);
+      release();
+    };
+    if (signal?.aborted) aborted();
+    else signal?.addEventListener("abort", aborted, { once: true });
+
+    return (mayContinue) => {
+      const finish = () => signal?.removeEventListener("abort", aborted);
+      if (this.#traced.has(request) || !mayContinue) release();
+      if (!mayContinue) return finish();
+      this.#awaitingStep.set(request, () => {
+        finish();
+        release();
+      });
+    };
+  }
+}
+
+async function attempt<T>(request: Request, role: Role, call: Call, send: () => PromiseLike<T>): Promise<[T, Reply]> {
+  try {
+    const result = await send();
+    const reply = request.add(role);
+    reply.usage.model = call.model.modelId;
+    return [result, reply];
+  } catch (error) {
+    if (role === "step") request.failAttempt(error, call.params.abortSignal);
+    throw error;
+  }
+}
+
+function observed(stream: ReadableStream, request: Request, reply: Reply, ended: (wasCancelled: boolean) => void) {
+  const reader = stream.getReader();
+  let wasCancelled = false;
+  return new ReadableStream({
+    async pull(controller) {
+      const { done, value } = await reader.read().catch((error) => {
+        request.noteActivity();
+        ended(false);
+        throw error;
+      });
+      if (wasCancelled) return;
+      if (!done) read(value, reply);
+      request.noteActivity();
+      if (!done) return controller.enqueue(value);
+      ended(false);
+      controller.close();
+    },
+    cancel(reason) {
+      wasCancelled = true;
+      ended(true);
+      return reader.cancel(reason);
+    },
+  });
+}
+
+function read({ type, delta, modelId, response, finishReason, usage, providerMetadata }: Part, reply: Reply): void {
+  reply.usage.model = modelId || response?.modelId || reply.usage.model;
+  reply.isIntermediate ||= type === "tool-input-start";
+  reply.failed ||= type === "error";
+  if (delta) reply.noteOutput();
+  if (!finishReason?.unified) return;
+
+  const wasCut = finishReason.unified === "interrupted" || (finishReason.unified === "other" && !finishReason.raw);
+  if (!wasCut) {
+    reply.isIntermediate = false; // the provider itself may have run the tool
+    reply.finish(finishReason.raw === "refusal" ? "refusal" : finishReason.unified);
+  }
+  Object.assign(reply.usage, {
+    inputTokens: usage?.inputTokens?.total,
+    outputTokens: usage?.outputTokens?.total,
+    cacheReadTokens: usage?.inputTokens?.cacheRead,
+    cacheWriteTokens: usage?.inputTokens?.cacheWrite,
+    serviceTier: providerMetadata?.openai?.serviceTier,
+  });
+}

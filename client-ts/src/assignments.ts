@@ -1,0 +1,70 @@
+/** What a flag has decided for a unit. */
+
+export interface Route {
+  modelRoute?: string;
+  promptVersion?: string;
+  retrievalProfile?: string;
+}
+
+/** Plain data: store it as JSON with the conversation, to publish outcomes hours later. */
+export interface Assignment {
+  flagKey: string;
+  unitId: string;
+  variation: string;
+  /** What a unit is: conversation, user, account. */
+  assignmentUnit: string;
+  experimentKey?: string;
+  attributes?: Record<string, string>;
+  segments?: string[];
+  reason?: string;
+  /** The route that the variation should run. */
+  promised?: Route;
+}
+
+export interface FlagOptions {
+  unit: string;
+  /** The texts of the context that events contain; nothing else of it is published. */
+  attributes?: string[];
+  /** The name of the context's list of segments. */
+  segments?: string;
+  /** Names of the flag file by the provider's variants, if these are indexes or IDs. */
+  variations?: Record<string, string>;
+}
+
+interface Details {
+  flagKey: string;
+  value: unknown;
+  variant?: string;
+  reason?: string;
+  errorCode?: string;
+}
+
+const UNDECIDED = /^(error|default|disabled)$/i;
+
+/** Returns the assignment in an evaluation of OpenFeature; none after an error, a default or a disabled flag. */
+export function assignmentOf(
+  details: Details,
+  context: { targetingKey?: string; [name: string]: unknown },
+  options: FlagOptions,
+): Assignment | undefined {
+  if (!details?.variant || !context?.targetingKey || details.errorCode || UNDECIDED.test(details.reason ?? "")) {
+    return undefined;
+  }
+  const { flagKey, variant, reason, value } = details;
+  const promised = typeof value === "string" ? { modelRoute: value } : value;
+  return {
+    flagKey,
+    unitId: context.targetingKey,
+    variation: options?.variations?.[variant] ?? variant,
+    assignmentUnit: options?.unit,
+    attributes: textsOf(context, options?.attributes ?? []),
+    segments: options?.segments ? (context[options.segments] as string[]) : undefined,
+    reason,
+    promised: textsOf(promised, ["modelRoute", "promptVersion", "retrievalProfile"]),
+  };
+}
+
+function textsOf(source: unknown, names: string[]): Record<string, string> {
+  const entries = Object.entries(source ?? {});
+  return Object.fromEntries(entries.filter(([name, value]) => names.includes(name) && typeof value === "string"));
+}

@@ -1,0 +1,102 @@
+/** Builds the three kinds of event by the evidence contract. Errors name the field, never its value. */
+
+import { randomUUID } from "node:crypto";
+import type { Assignment, Route } from "./assignments.ts";
+import type { Kind, Message } from "./publisher.ts";
+
+export type Metrics = Record<string, number | boolean | null | undefined>;
+
+export interface EventOptions {
+  /** When it happened. Default: now. */
+  at?: Date;
+  /** With an ID, an event that is recorded twice counts once. */
+  eventId?: string;
+}
+
+export interface Guardrail extends EventOptions {
+  severity: "info" | "warning" | "severe";
+  /** Whether a person or a second system agrees. */
+  confirmed?: boolean;
+}
+
+/** What really ran. */
+export interface Exposure extends Route {
+  fallbackUsed: boolean;
+  ending: "answered" | "failed" | "cancelled";
+  settings: Record<string, string>;
+  traceId?: string;
+}
+
+const FIELDS = /^(event|eventId|flagKey|experimentKey|unitId|variation|timestamp|attributes|segments)$/;
+
+export function exposure(assignment: Assignment, ran: Exposure, options: EventOptions): Message {
+  return encode("exposure", assignment, "ai_model_route_exposure", options, {
+    assignmentUnit: text(assignment.assignmentUnit, "assignmentUnit"),
+    modelRoute: text(ran.modelRoute ?? "none", "modelRoute"),
+    promptVersion: text(ran.promptVersion ?? "none", "promptVersion"),
+    retrievalProfile: text(ran.retrievalProfile ?? "none", "retrievalProfile"),
+    fallbackUsed: ran.fallbackUsed,
+    failed: ran.ending === "failed" || undefined,
+    cancelled: ran.ending === "cancelled" || undefined,
+    settings: unlessEmpty(ran.settings),
+    reason: assignment.reason ? text(assignment.reason, "reason", 1024) : undefined,
+    traceId: ran.traceId ? text(ran.traceId, "traceId") : undefined,
+  });
+}
+
+/** Leaves out all metrics but numbers and booleans, so that no text leaves the service. */
+export function outcome(unit: Assignment | string, event: string, metrics: Metrics, options: EventOptions): Message {
+  const values = Object.entries(metrics).filter(([, value]) => isValue(value));
+  for (const [name] of values) {
+    if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
+  }
+  return encode("outcome", unit, event, options, Object.fromEntries(values));
+}
+
+export function guardrail(unit: Assignment | string, name: string, value: unknown, options: Guardrail): Message {
+  const { severity, confirmed } = options;
+  if (!isValue(value)) throw new TypeError("value should be a boolean or a finite number");
+  if (!/^(info|warning|severe)$/.test(severity)) throw new TypeError("severity should be info, warning or severe");
+  if (typeof (confirmed ?? false) !== "boolean") throw new TypeError("confirmed should be a boolean");
+  const fields = { guardrail: text(name, "guardrail"), value, severity, confirmed };
+  return encode("guardrail", unit, "ai_guardrail", options, fields);
+}
+
+export function isValue(value: unknown): boolean {
+  return typeof value === "boolean" || Number.isFinite(value);
+}
+
+function encode(kind: Kind, unit: Assignment | string, event: string, options: EventOptions, fields: object): Message {
+  const key = text(typeof unit === "string" ? unit : unit.unitId, "unitId", 1024);
+  const body = {
+    event: text(event, "event"),
+    eventId: text(options.eventId ?? randomUUID(), "eventId"),
+    unitId: key,
+    ...(typeof unit === "string" ? {} : flagFields(unit)),
+    ...fields,
+    timestamp: (options.at ?? new Date()).toISOString(),
+  };
+  return { kind, key, value: JSON.stringify(body) };
+}
+
+function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment): object {
+  for (const [name, value] of Object.entries(attributes ?? {})) {
+    if (typeof value !== "string") throw new TypeError(`the attribute ${name} should be a text`);
+  }
+  return {
+    flagKey: text(flagKey, "flagKey"),
+    experimentKey: experimentKey ? text(experimentKey, "experimentKey") : undefined,
+    variation: text(variation, "variation"),
+    attributes: unlessEmpty(attributes),
+    segments: unlessEmpty(segments?.map((name) => text(name, "the name of a segment"))),
+  };
+}
+
+function text(value: unknown, field: string, most = 256): string {
+  if (typeof value === "string" && value && value.length <= most) return value;
+  throw new TypeError(`${field} should be a text of 1 to ${most} characters`);
+}
+
+function unlessEmpty<T extends object>(collection: T | undefined): T | undefined {
+  return Object.keys(collection ?? {}).length ? collection : undefined;
+}

@@ -1,0 +1,108 @@
+/** Publishes through the service's own producer, in the background. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { type Kind, type Message, Publisher } from "./publisher.ts";
+
+/** A producer of kafkajs, or of a compatible client. It must use Java's partitioner, which is their default. */
+export interface Producer {
+  connect?(): Promise<unknown>;
+  send(record: { topic: string; messages: { key: string; value: string }[] }): Promise<unknown>;
+}
+
+export interface KafkaOptions {
+  topics?: Partial<Record<Kind, string>>;
+  /** While so many events or bytes wait, further ones are dropped. Defaults: 100,000 and 64 MiB. */
+  maxMessages?: number;
+  maxBytes?: number;
+  /** How long an event is retried. Default: five minutes. */
+  timeoutMs?: number;
+}
+
+interface Queued extends Message {
+  bytes: number;
+  expiresAt: number;
+}
+
+const BATCH_BYTES = 900_000; // below Kafka's default limit of 1 MiB
+const RECORD_OVERHEAD_BYTES = 20;
+const LINGER_MS = 5;
+const RETRY_MS = 1_000;
+
+export function kafkaPublisher(producer: Producer, options: KafkaOptions = {}): Publisher {
+  return new KafkaPublisher(producer, options);
+}
+
+class KafkaPublisher extends Publisher {
+  readonly #producer: Producer;
+  readonly #options: KafkaOptions;
+  /** One for each topic, so that a topic that fails delays no other. */
+  readonly #queues: Record<Kind, Queued[]> = { exposure: [], outcome: [], guardrail: [] };
+  #bytes = 0;
+
+  constructor(producer: Producer, options: KafkaOptions) {
+    super();
+    this.#producer = producer;
+    this.#options = options;
+  }
+
+  publish(message: Message): void {
+    const { topics, maxMessages = 100_000, maxBytes = 64 << 20, timeoutMs = 300_000 } = this.#options;
+    const bytes = Buffer.byteLength(message.key) + Buffer.byteLength(message.value) + RECORD_OVERHEAD_BYTES;
+    if (bytes > BATCH_BYTES) {
+      this.drop("too_large", `an event has ${bytes} bytes; send fewer attributes or metrics`);
+    } else if (this.counts.queued >= maxMessages || this.#bytes + bytes > maxBytes) {
+      this.drop("queue_full", "the brokers are down, or slower than the service");
+    } else {
+      const queue = this.#queues[message.kind];
+      queue.push({ ...message, bytes, expiresAt: performance.now() + timeoutMs });
+      this.counts.queued += 1;
+      this.#bytes += bytes;
+      if (queue.length === 1) void this.#drain(queue, topics?.[message.kind] ?? `${message.kind}s`);
+    }
+  }
+
+  /** Sends until the queue is empty. A retry has the same bytes and IDs, so workers count its events once. */
+  async #drain(queue: Queued[], topic: string): Promise<void> {
+    await sleep(LINGER_MS);
+    while (queue.length) {
+      const messages = firstBatch(queue);
+      try {
+        await this.#producer.send({ topic, messages });
+        this.counts.acknowledged += this.#remove(queue, messages.length).length;
+      } catch (error) {
+        this.warn(`cannot publish to ${topic}; retrying`, String(error));
+        await this.#reconnect();
+        const now = performance.now();
+        const expired = queue.filter((message) => message.expiresAt <= now).length;
+        for (const _ of this.#remove(queue, expired)) this.drop("timed_out", String(error));
+      }
+    }
+  }
+
+  async #reconnect(): Promise<void> {
+    await sleep(RETRY_MS, undefined, { ref: false });
+    try {
+      await this.#producer.connect?.(); // the service may have started while the brokers were down
+    } catch {
+      // The next attempt to send reports it.
+    }
+  }
+
+  #remove(queue: Queued[], count: number): Queued[] {
+    const removed = queue.splice(0, count);
+    this.counts.queued -= removed.length;
+    for (const { bytes } of removed) this.#bytes -= bytes;
+    return removed;
+  }
+}
+
+function firstBatch(queue: Queued[]): { key: string; value: string }[] {
+  const batch = [];
+  let total = 0;
+  for (const { key, value, bytes } of queue) {
+    total += bytes;
+    if (total > BATCH_BYTES) break;
+    batch.push({ key, value });
+  }
+  return batch;
+}

@@ -1,0 +1,67 @@
+/** What a service can report about the request that it is answering. No method throws. */
+
+import type { Route } from "./assignments.ts";
+import { measure } from "./openai.ts";
+import type { Role, Usage } from "./reply.ts";
+import type { Request } from "./request.ts";
+
+export class Run {
+  readonly #request: Request;
+
+  constructor(request: Request) {
+    this.#request = request;
+  }
+
+  /** Measures a response of the openai package, its stream or its promise, and returns it. */
+  answered<T>(response: T): T {
+    return this.#measure(response, "step");
+  }
+
+  /** The same for a helper call, such as a classifier: its tokens and cost count, but it is not the route. */
+  used<T>(response: T): T {
+    return this.#measure(response, "helper");
+  }
+
+  /** Reports a call of any other model client. Parts of the route that it omits are the assigned ones. */
+  executed(route: Route, usage?: Usage): void {
+    this.#request.report({ ...this.#request.route, ...route });
+    if (usage) {
+      const reply = this.#request.add("step");
+      reply.usage = { model: this.#request.route.modelRoute, ...usage };
+      reply.isComplete = true;
+    }
+  }
+
+  /** Reports the fallback that runs instead of the assigned route. */
+  fellBack(route: Route): void {
+    this.#request.report({ ...route });
+    this.#request.fellBack = true;
+  }
+
+  /** Reports that a cache has answered: the model is `cache`, and only helper calls cost anything. */
+  cached(): void {
+    this.executed({ modelRoute: "cache" });
+    this.#request.isCached = true;
+  }
+
+  /** Reports settings that ran, such as `{ reasoningEffort: "high" }`. */
+  configured(settings: Record<string, string | number | boolean | undefined>): void {
+    for (const [name, value] of Object.entries(settings ?? {})) {
+      if (["string", "number", "boolean"].includes(typeof value)) this.#request.settings[name] = String(value);
+    }
+  }
+
+  /** Reports that the user gets no answer although nothing is thrown, as when an agent reaches its last step. */
+  failed(): void {
+    this.#request.fail(undefined);
+  }
+
+  #measure<T>(response: T, role: Role): T {
+    try {
+      measure(response, this.#request, role);
+    } catch {
+      // The service must get its response, also a frozen one.
+    }
+    return response;
+  }
+}

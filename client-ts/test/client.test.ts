@@ -1,0 +1,120 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { assignmentOf, Evidence, kafkaPublisher, MemoryPublisher, type Producer } from "../src/index.ts";
+
+const promised = { modelRoute: "gpt-4.1", promptVersion: "p1" };
+const assignment = { flagKey: "route", unitId: "u", variation: "candidate", assignmentUnit: "user", promised };
+
+function recording(options = {}) {
+  const published = new MemoryPublisher();
+  return { published, evidence: new Evidence(published, options) };
+}
+
+test("a retry has the same IDs, and a full queue drops and counts", async () => {
+  const sent: unknown[] = [];
+  const producer: Producer = {
+    async send(record) {
+      if (sent.push(record) === 1) throw new Error("the broker is away");
+    },
+  };
+  const evidence = new Evidence(kafkaPublisher(producer, { maxMessages: 2 }));
+  for (const _ of [1, 2, 3]) evidence.outcome("u", "done");
+  assert.deepEqual(sent, []);
+  assert.equal(await evidence.flush(60_000), 0);
+  assert.deepEqual(sent[0], sent[1]);
+  assert.deepEqual(evidence.counts(), { acknowledged: 2, queued: 0, dropped: { queue_full: 1 }, skipped: {} });
+});
+
+test("a topic that fails expires its events and delays no other; batches fit into a request", async () => {
+  const producer: Producer = {
+    async send({ topic, messages }) {
+      assert(topic === "outcomes" && messages.map(({ value }) => value).join("").length < 1e6);
+    },
+  };
+  const evidence = new Evidence(kafkaPublisher(producer, { timeoutMs: 0 }));
+  evidence.guardrail("u", "unsafe", true, { severity: "severe" });
+  for (const size of [6e5, 6e5, 1e6]) evidence.outcome({ ...assignment, attributes: { a: "x".repeat(size) } }, "done");
+  assert.equal(await evidence.flush(60_000), 0);
+  assert.partialDeepStrictEqual(evidence.counts(), { acknowledged: 2, dropped: { too_large: 1, timed_out: 1 } });
+});
+
+test("flush gives up on a producer that hangs", async () => {
+  const evidence = new Evidence(kafkaPublisher({ send: () => new Promise(() => {}) }));
+  evidence.outcome("u", "done");
+  assert.equal(await evidence.flush(20), 1);
+});
+
+test("wrong arguments are counted, and never thrown or published", () => {
+  const { evidence, published } = recording();
+  evidence.outcome(assignment, "done", { solved: true, answer: "a secret" as never, cost: Number.NaN });
+  evidence.outcome(assignment, "done", null as never);
+  evidence.outcome(assignment, "done", { unitId: 1 });
+  evidence.guardrail(assignment, "unsafe", 1, undefined as never);
+  assert.equal(
+    evidence.run({} as never, (run) => run.answered(null)),
+    null,
+  );
+  assert.doesNotMatch(JSON.stringify(published.outcomes), /secret|cost/);
+  assert.partialDeepStrictEqual(evidence.counts(), {
+    acknowledged: 1,
+    dropped: { invalid: 4 },
+    skipped: { odd_value: 2 },
+  });
+});
+
+test("the handler's error is thrown on, and recorded as a failure of the assigned route", () => {
+  const { evidence, published } = recording();
+  assert.throws(() => evidence.run(assignment, () => JSON.parse("{")), SyntaxError);
+  assert.partialDeepStrictEqual(published.exposures, [{ ...promised, failed: true }]);
+});
+
+test("other clients, caches and settings are reported by hand; unknown costs stay unknown", () => {
+  const { evidence, published } = recording();
+  const tokens = { inputTokens: 1e6, outputTokens: 0 };
+  evidence.run(assignment, (run) => run.executed({ modelRoute: "openai/gpt-4.1" }, tokens));
+  evidence.run(assignment, (run) => run.executed({ modelRoute: "gpt-4.1" }, {}));
+  evidence.run(assignment, (run) => run.executed({ modelRoute: "our-own" }, tokens));
+  evidence.run(assignment, (run) => [run.configured({ temperature: 0.2 }), run.cached()]);
+  assert.deepEqual(
+    published.outcomes.map((outcome) => outcome.estimatedCost),
+    [2, undefined, undefined, 0],
+  );
+  assert.partialDeepStrictEqual(published.exposures[3], { modelRoute: "cache", settings: { temperature: "0.2" } });
+});
+
+test("a stream of the Responses API outlives its handler, and one that nobody reads is cancelled", async () => {
+  async function* events() {
+    yield { type: "response.output_text.delta", delta: "a" };
+    const usage = { input_tokens: 7, output_tokens: 3 };
+    const ending = { status: "incomplete", incomplete_details: { reason: "max_output_tokens" } };
+    yield { type: "response.incomplete", response: { object: "response", model: "gpt-5", usage, ...ending } };
+  }
+  const { evidence, published } = recording({ idleMs: 1 });
+  const stream = evidence.run(assignment, (run) => run.answered(events()));
+  for await (const _ of stream) assert.equal(published.exposures.length, 0);
+  assert.partialDeepStrictEqual(published.outcomes, [{ inputTokens: 7, outputTokens: 3, truncated: true }]);
+
+  evidence.run(assignment, (run) => run.answered(events()));
+  while (published.exposures.length < 2) await sleep(1);
+  assert.partialDeepStrictEqual(published.exposures, [{ modelRoute: "gpt-5" }, { cancelled: true }]);
+});
+
+test("a disabled flag assigns nothing, and its requests give heartbeats", (context) => {
+  context.mock.timers.enable({ apis: ["Date"], now: 1.8e12 });
+  const { evidence, published } = recording();
+  for (const reason of ["SPLIT", "DISABLED", "DISABLED", "DISABLED"]) {
+    const details = { flagKey: "route", value: "gpt-4.1", variant: "1", reason };
+    const assigned = assignmentOf(details, { targetingKey: "u" }, { unit: "user", variations: { 1: "candidate" } });
+    evidence.run(assigned, (run) => run.executed({}));
+    context.mock.timers.tick(6_000);
+  }
+  assert.deepEqual(
+    published.exposures.map((each) => [each.variation, each.modelRoute]),
+    [["candidate", "gpt-4.1"]],
+  );
+  assert.deepEqual(
+    published.outcomes.map((each) => `${each.event} ${each.unitId}`),
+    ["ai_model_call u", "ai_heartbeat flag:route"],
+  );
+});

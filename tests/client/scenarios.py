@@ -1,0 +1,119 @@
+"""Requests that test both clients: what the model server does, and what must be published."""
+
+import json
+import threading
+from collections import Counter
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
+
+MODEL, SMALL = "gpt-4.1", "gpt-4.1-mini"
+COSTS = {MODEL: 0.0028, SMALL: 0.00056}  # list prices of 1,000 input and 100 output tokens
+
+
+class Scenario(NamedTuple):
+    """`replies` are the server's in turn; the other fields say how the service and its events differ from the usual."""
+
+    replies: list
+    exposure: dict
+    outcome: dict
+    service: dict = {}  # noqa: RUF012 - never changed
+    modes: tuple = ("whole", "stream")
+
+
+def paid(*models, **endings):
+    calls = len(models)
+    tokens = {"modelCalls": calls, "inputTokens": 1000 * calls, "outputTokens": 100 * calls}
+    usual = dict.fromkeys(("refused", "filtered", "truncated"), False)
+    return tokens | {"estimatedCost": sum(COSTS[model] for model in models)} | usual | endings
+
+
+FAILED, CANCELLED, UNPAID, STREAM = {"failed": True}, {"cancelled": True}, {"modelCalls": 1}, ("stream",)
+_SCENARIOS = {
+    "answer": Scenario(["stop"], {}, paid(MODEL)),
+    "truncated": Scenario(["length"], {}, paid(MODEL, truncated=True)),
+    "tools": Scenario(["tool_calls", "tool_calls", "stop"], {}, paid(MODEL, MODEL, MODEL)),
+    "side_model": Scenario(["stop"] * 2, {"settings": {"helperModels": SMALL}}, paid(SMALL, MODEL), {"helper": SMALL}),
+    "gateway_replaces_a_step": Scenario(
+        [f"tool_calls {SMALL}", "stop"], {"modelRoute": SMALL, "settings": {"stepModels": MODEL}}, paid(SMALL, MODEL)
+    ),
+    "retry": Scenario(["tool_calls", "error", "stop"], {}, paid(MODEL, MODEL)),
+    "retries_fail": Scenario(["error"] * 2, FAILED, {}),
+    "later_step_fails": Scenario(["tool_calls", "error", "error"], FAILED, paid(MODEL)),
+    "fallback": Scenario(
+        ["error", "error", "stop"],
+        {"modelRoute": SMALL, "fallbackUsed": True},
+        paid(SMALL),
+        {"fallback": SMALL},
+        ("whole",),
+    ),
+    "deadline": Scenario(["hang"], CANCELLED, {}),
+    "deadline_after_a_tool": Scenario(["tool_calls", "hang"], CANCELLED, paid(MODEL)),
+    "cut": Scenario(["cut"], FAILED, UNPAID, modes=STREAM),
+    "abandoned": Scenario(["stall"], {}, UNPAID, {"abandons": True}, STREAM),
+}
+SCENARIOS = {f"{name}.{mode}": scenario for name, scenario in _SCENARIOS.items() for mode in scenario.modes}
+
+
+class _Handler(BaseHTTPRequestHandler):
+    """Serves chat completions at /CALLER/SCENARIO, and `hangs` there, which answers once a request hangs."""
+
+    def do_GET(self):
+        _, caller, name, _ = self.path.split("/")
+        hangs = "hang" in SCENARIOS[name].replies and self._hanging(caller, name).wait(120)
+        self._begin(200 if hangs else 404)
+
+    def do_POST(self):
+        _, caller, name, *_ = self.path.split("/")
+        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        reply, _, model = SCENARIOS[name].replies[self.server.turns[caller, name]].partition(" ")
+        self.server.turns[caller, name] += 1
+        if reply == "error":
+            self._begin(500)
+            self.wfile.write(b'{"error": {"message": "overloaded"}}')
+        elif reply == "hang":
+            self._hanging(caller, name).set()
+        else:
+            self._complete(reply, model or request["model"], is_stream=request.get("stream"))
+        if reply in {"hang", "stall"}:
+            with suppress(OSError):
+                self.rfile.read()  # until the client leaves
+
+    def _hanging(self, *request):
+        return self.server.hanging.setdefault(request, threading.Event())
+
+    def _complete(self, reply, model, *, is_stream):
+        identity = f"id{self.server.turns.total()}"
+        call = {"index": 0, "id": identity, "type": "function", "function": {"name": "search", "arguments": "{}"}}
+        message = {"role": "assistant"} | ({"tool_calls": [call]} if reply == "tool_calls" else {"content": "a secret"})
+        head = {"id": identity, "created": 1, "model": model, "object": "chat.completion" + ".chunk" * bool(is_stream)}
+        usage = {"usage": {"prompt_tokens": 1000, "completion_tokens": 100, "total_tokens": 1100}}
+        if not is_stream:
+            self._begin(200)
+            choices = [{"index": 0, "message": message, "finish_reason": reply}]
+            self.wfile.write(json.dumps(head | usage | {"choices": choices}).encode())
+            return
+
+        self._begin(200, "text/event-stream")
+        chunks = [json.dumps(head | {"choices": [{"index": 0, "delta": message}]})]
+        if reply not in {"cut", "stall"}:
+            chunks += [json.dumps(head | {"choices": [{"index": 0, "delta": {}, "finish_reason": reply}]})]
+            chunks += [json.dumps(head | usage | {"choices": []}), "[DONE]"]
+        self.wfile.write("".join(f"data: {chunk}\n\n" for chunk in chunks).encode())
+
+    def _begin(self, status, content_type="application/json"):
+        self.send_response_only(status)
+        self.send_header("Content-Type", content_type)
+        self.send_header("retry-after-ms", "1")
+        self.end_headers()
+
+
+@contextmanager
+def model_server():
+    with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
+        server.turns, server.hanging = Counter(), {}
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()

@@ -1,0 +1,160 @@
+"""The Python and the TypeScript client publish the same events for the same requests, with the real SDKs."""
+
+import asyncio
+import json
+import re
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import openai
+import pytest
+
+from contracts.columns import KINDS
+from contracts.events import Exposure, Outcome
+from evidence_client import Assignment, Evidence, MemoryPublisher, Route
+from tests.client.scenarios import MODEL, SCENARIOS, model_server
+from tests.conftest import missing
+from tests.integration.deployment import Deployment
+from tests.served import get
+
+PACKAGE = Path(__file__).parents[2] / "client-ts"
+UNIT = {"flagKey": "route", "unitId": "u", "variation": "candidate"}
+USUAL = {"assignmentUnit": "user", "modelRoute": MODEL, "promptVersion": "p1", "retrievalProfile": "none"}
+FLAG = """\
+flag:
+  key: route
+  type: json
+  variations:
+    control: {modelRoute: gpt-4.1, promptVersion: p1}
+    candidate: {modelRoute: gpt-4.1, promptVersion: p2}
+experiment:
+  key: test
+  metrics:
+    solved: {event: done, field: solved, kind: proportion, aggregate: last, window: 1h, goal: increase}
+  primaryMetric: solved
+"""
+
+
+def run(*command, cwd=PACKAGE, given=None):
+    ended = subprocess.run(command, cwd=cwd, input=given, capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout
+
+
+@pytest.fixture(scope="module")
+def node():
+    if not shutil.which("node") or [*map(int, re.findall(r"\d+", run("node", "--version")))] < [22, 19]:
+        missing("the tests of the TypeScript client need Node.js 22.19 or newer")
+    if not (PACKAGE / "node_modules").exists():
+        run("npm", "ci")
+
+
+@pytest.fixture(scope="module")
+def url():
+    with model_server() as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
+def played_in_typescript(node, url):
+    services = [{"name": name, "stream": name.endswith("stream"), **each.service} for name, each in SCENARIOS.items()]
+    return json.loads(run("node", "test/scenarios.ts", url, given=json.dumps(services)))
+
+
+async def answer_in_python(evidence, client, *, stream, helper=None, fallback=None, abandons=False):
+    messages = [{"role": "user", "content": "a secret question"}]
+
+    async def step(model):
+        response = request.answered(await client.chat.completions.create(model=model, messages=messages, stream=stream))
+        if not stream:
+            return response.choices[0].finish_reason
+        reason = None
+        async with response:
+            async for chunk in response:
+                if abandons:
+                    break
+                reason = reason or chunk.choices[0].finish_reason
+        return reason
+
+    with evidence.run(Assignment("route", "u", "candidate", "user", promised=Route(MODEL, "p1"))) as request:
+        if helper:
+            request.used(await client.chat.completions.create(model=helper, messages=messages))
+        try:
+            while await step(MODEL) == "tool_calls":
+                pass
+        except openai.APIError:
+            if not fallback:
+                raise
+            request.fell_back(model_route=fallback, prompt_version="p1")
+            await step(fallback)
+
+
+def assert_published(events, name):
+    exposure, outcome = events
+    Exposure.model_validate_json(json.dumps(exposure))
+    Outcome.model_validate_json(json.dumps(outcome))
+    assert outcome.pop("eventId") == exposure.pop("eventId") + ".call"
+    assert exposure.pop("timestamp") <= outcome.pop("timestamp")
+    assert ("timeToFirstTokenMs" in outcome) == (name.endswith("stream") and "modelCalls" in outcome)
+    assert 0 <= outcome.pop("timeToFirstTokenMs", 0) <= outcome.pop("latencyMs")
+    usual = {"event": "ai_model_route_exposure", "fallbackUsed": False, **UNIT, **USUAL}
+    assert exposure == usual | SCENARIOS[name].exposure
+    assert outcome == pytest.approx({"event": "ai_model_call", **UNIT, **SCENARIOS[name].outcome})
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("name", SCENARIOS)
+async def test_python(url, name):
+    published, address = MemoryPublisher(), f"{url}/python/{name}"
+    async with openai.AsyncOpenAI(base_url=address, api_key="dummy", max_retries=1) as client:
+        service = {"stream": name.endswith("stream"), **SCENARIOS[name].service}
+        answering = asyncio.create_task(answer_in_python(Evidence(published), client, **service))
+        if (await asyncio.to_thread(get, f"{address}/hangs")).status == 200:
+            answering.cancel()
+        with suppress(asyncio.CancelledError, openai.APIError):
+            await answering
+    assert_published([*published.exposures, *published.outcomes], name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("service", ["ai", "ai-without-telemetry", "openai", "openai-helpers"])
+def test_typescript(played_in_typescript, service, name):
+    assert_published(played_in_typescript[f"{service}/{name}"], name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("script", ["lint", "test"])
+def test_typescript_passes_its_linter_types_and_own_tests(node, script):
+    run("npm", "run", script)
+
+
+@pytest.mark.slow
+def test_the_packed_typescript_client_works_without_any_other_package(node, tmp_path):
+    run("npm", "pack", "--pack-destination", tmp_path)
+    (tmp_path / "package.json").write_text('{"type": "module"}')
+    run("npm", "install", "--offline", *tmp_path.glob("*.tgz"), cwd=tmp_path)
+    (tmp_path / "service.ts").write_text("""
+        import { type Assignment, Evidence, MemoryPublisher } from "evidence-client";
+        const assignment: Assignment = { flagKey: "f", unitId: "u", variation: "v", assignmentUnit: "user" };
+        const published = new MemoryPublisher();
+        new Evidence(published).run(assignment, (run) => run.executed({ modelRoute: "ours" }));
+        console.log(published.exposures[0].modelRoute);
+    """)
+    run(PACKAGE / "node_modules/.bin/tsc", "--strict", "--module", "nodenext", "service.ts", cwd=tmp_path)
+    assert run("node", "service.js", cwd=tmp_path) == "ours\n"
+    assert [each.name for each in (tmp_path / "node_modules").glob("[!.]*")] == ["evidence-client"]
+
+
+def test_a_typescript_agent_that_leaves_requests_unanswered_is_paused(node, url, apache, tmp_path):
+    deployment = Deployment.make(apache.bootstrap, tmp_path, flag=FLAG, partitions=3)
+    run("node", "test/service.ts", url, apache.bootstrap, json.dumps({kind: deployment.topic(kind) for kind in KINDS}))
+    deployment.read_to_end("--close-windows")
+    assert deployment.fates() == {"joined": 4 * 240}
+    assert {tuple(fact["attributes"]) for fact in deployment.facts()} == {(("plan", "pro"),)}
+
+    readout = json.loads(deployment.evidence("readout", "route", "--json").stdout)
+    [failures] = (check["rates"] for check in readout["checks"] if check["name"] == "failure")
+    assert (failures, readout["next_step"]) == ({"control": 0, "candidate": 0.25}, "pause")
