@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from contracts.flags import Contract
 
-_FEWEST_UNITS: Final = 20
-_FEWEST_VALUES: Final = 100
+_FEWEST_UNITS: Final = {"proportion": 20, "mean": 30, "ratio": 30, "quantile": 100}
 _TUNED_TO: Final = 5_000  # units, where the flag file has no minimumUnits
 
 
@@ -59,8 +58,9 @@ def units_needed(kind: str) -> int:
     """Return how many units with a value each arm needs, so that `half_width` holds.
 
     The interval of a proportion always holds, but with fewer than 20 units it could not tell all from none.
+    `python -m benchmarks.intervals --small` measures the others.
     """
-    return _FEWEST_UNITS if kind == "proportion" else _FEWEST_VALUES
+    return _FEWEST_UNITS[kind]
 
 
 def tuned_to(contract: "Contract") -> int:

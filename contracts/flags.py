@@ -7,7 +7,7 @@ version it was read under. `contracts.flag_files` has the fields of the file.
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import ClassVar, Final, Literal
 
@@ -101,6 +101,14 @@ class Route:
         """Return the `parts` that both name with different values, and these values."""
         others = other.parts
         return {part: (own, others[part]) for part, own in self.parts.items() if others.get(part, own) != own}
+
+    def with_values_of(self, other: "Route") -> "Route":
+        """Return this route with the other's value for each of their `conflicts`."""
+        conflicts = self.conflicts(other)
+        dimensions = {name: getattr(other, name) for name in DIMENSIONS if name in conflicts}
+        settings = {name: other.settings.get(name, value) for name, value in self.settings.items()}
+        models = other.models if "model_route" in conflicts else self.models
+        return replace(self, **dimensions, models=models, settings=settings)
 
     @property
     def model_pattern(self) -> str | None:

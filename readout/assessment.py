@@ -11,8 +11,8 @@ from contracts.errors import EvidenceError
 from contracts.flag_files import State
 from contracts.flags import Contract, Metric, Ratio
 from contracts.times import to_microseconds
-from readout.checks import refused_unequally
-from readout.comparison import Standard, compare, values_needed
+from readout.checks import exposed_unequally, refused_unequally
+from readout.comparison import Standard, compare, has_enough_values
 from readout.forecast import Forecast
 from readout.format import rounded, to_second
 from readout.objections import Objection
@@ -87,6 +87,18 @@ class Assessment:
         return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
 
     @property
+    def unexposed(self) -> Both[int]:
+        """The units of each that have outcomes before any exposure."""
+        return Both(*(self.observed.losses.unexposed.get(name, 0) for name in self.names))
+
+    @cached_property
+    def _exposed(self) -> Both[float]:
+        units = [self.observed.units[name] for name in self.names]
+        if not exposed_unequally(self.unexposed, units):
+            return Both(1.0, 1.0)
+        return Both(*(count / max(count + outside, 1) for count, outside in zip(units, self.unexposed, strict=True)))
+
+    @property
     def state(self) -> State | None:
         return state_of(self.contract, self.observed)
 
@@ -105,7 +117,7 @@ class Assessment:
         final = self.trial.metrics[self.primary.name].final if self.primary else None
         if self.primary is None or final is None:
             return False
-        has_values = all(each.arm and each.arm.count >= values_needed(self.primary) for each in final)
+        has_values = all(has_enough_values(each, self.primary) for each in final)
         return has_values and min(sample.units for sample in final) >= self._minimum_units
 
     @cached_property
@@ -191,6 +203,7 @@ class Assessment:
             level=self.budget.metric(metric.role),
             limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
             contrast=self.trial.metrics[metric.name].contrast,
+            exposed=self._exposed,
         )
 
     def _judge(self, metric: Metric | Ratio, seen: MetricSeen) -> Judgement:

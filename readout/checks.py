@@ -22,6 +22,15 @@ def check_rows(observed: Observed, *, is_split_as_declared: bool) -> Iterator[Ch
     yield CheckRow("refused", is_alike, refused, _rates(refused, units))
     yield CheckRow("accounted", observed.losses.unaccounted == 0, {}, {})
 
+    unexposed = _by_variation(observed.losses.unexposed, units)
+    is_alike = not exposed_unequally([*unexposed.values()], [*units.values()])
+    yield CheckRow("unexposed", is_alike, unexposed, _rates(unexposed, units))
+
+
+def exposed_unequally(unexposed: Sequence[int], units: Sequence[int]) -> bool:
+    """Return whether variations differ beyond chance in their units without an exposure."""
+    return differ(unexposed, [count + outside for count, outside in zip(units, unexposed, strict=True)])
+
 
 def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
     """Return whether variations differ in refused records, beyond chance and by enough to matter."""

@@ -9,6 +9,7 @@ from contracts.comparison import Arm, units_needed
 from contracts.flags import Metric, Ratio
 from contracts.margins import DEFAULT_MARGIN, Margin
 from readout.observed import Pair, Sample
+from readout.responses import among_respondents
 from readout.shortfalls import Shortfall, find_shortfalls
 from readout.statistics import Effect, Interval, Level, effect_of, mean_reaches, quantile_reach
 from readout.thresholds import LEAST_CONTRAST, VALUES_IN_TAIL
@@ -30,6 +31,8 @@ class Standard:
     """The level of the interval's bad end, if it has its own."""
     contrast: float = 1.0
     """How different what the variations ran was, from 0 to 1. Dilution hides harm, so the margin shrinks with it."""
+    exposed: Both[float] = Both(1.0, 1.0)  # noqa: RUF009 - immutable
+    """The share of each variation's units that have an exposure, if they differ in it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +61,8 @@ class Comparison:
 
 def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Comparison:
     """Compare a candidate with control. Without a margin in the flag file, any harm that is shown is too much."""
-    shortfalls = find_shortfalls(pair, metric, standard.level.alpha)
+    pair = among_respondents(pair, metric)
+    shortfalls = find_shortfalls(pair, metric, standard.level.alpha, standard.exposed)
     margin = metric.margin or DEFAULT_MARGIN
     control, candidate = map(_arm, pair)
     fewest = min(control.count, candidate.count)
@@ -90,7 +94,7 @@ def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Compariso
         loss /= max(standard.contrast, _NO_CONTRAST)
 
     needed_contrast = _UNBOUNDED_CONTRAST if metric.quantile and not undiluted else LEAST_CONTRAST
-    has_enough = fewest >= values_needed(metric)
+    has_enough = all(has_enough_values(sample, metric) for sample in pair)
     finding: Finding = "open"
     if has_enough and improvement.high + detraction / scale < -(margin.amount if metric.margin else 0):
         finding = "worse"
@@ -115,12 +119,16 @@ def has_margin(metric: Metric | Ratio) -> bool:
     return metric.margin is not None or metric.role != "primary"
 
 
-def values_needed(metric: Metric | Ratio) -> int:
-    """Return how many units with a value each variation needs for a verdict."""
-    needed = units_needed(metric.kind)
-    if metric.quantile and not metric.per_call:
-        return max(needed, round(VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile)))
-    return needed
+def has_enough_values(sample: Sample, metric: Metric | Ratio) -> bool:
+    """Return whether a variation has the values for a verdict. A quantile needs some beyond it."""
+    units = _arm(sample).count
+    if not metric.quantile:
+        return units >= units_needed(metric.kind)
+    if metric.per_call and units >= units_needed("quantile"):
+        return True
+
+    for_tail = round(VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
+    return units >= units_needed("mean") and max(units, sample.independent) >= for_tail
 
 
 def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:

@@ -33,7 +33,7 @@ from sinks.population.history import History
 from sinks.population.population import PHASE, Population
 from sinks.population.progress import Progress, no_progress
 from sinks.population.traces import worst_traces
-from sinks.population.traffic import ALWAYS
+from sinks.population.traffic import ALWAYS, Span
 from sinks.query.session import configure_for_entries
 from sinks.query.snapshot import longest_window_of
 from sinks.storage import location_of, open_storage
@@ -160,9 +160,12 @@ def _observe(
 
     planned_end = find_planned_end(history, context.releases, entered.since) if observed.phase == "ab" else None
     final_at = planned_end if planned_end and planned_end <= now_us else None
+    # Traffic may go on without new units, once all accounts have entered.
+    last_call = min(int(history.traffic.last.max()) + 1, history.during([observed.phase])[-1].until)
+    enrolment = Span(entered.since, max(entered.until, last_call))
     observed = replace(
         observed,
-        per_day={name: units_per_day(group, entered) for name, group in groups.items()},
+        per_day={name: units_per_day(group, enrolment) for name, group in groups.items()},
         first=to_datetime(entered.since),
         last=to_datetime(entered.until - 1),
         trials={name: TrialReader(population, name, final_at).read() for name in population.candidates},

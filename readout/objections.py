@@ -37,17 +37,19 @@ CAUSES: Final[Mapping[str, Wording]] = {
     ),
     # Execution
     "outage": Wording(
-        "failures", "In its last day of traffic, {share:share} of {candidate}'s calls failed or were cancelled."
+        "failures", "In its last day of traffic, {share:share} of {candidate}'s requests failed or were cancelled."
     ),
-    "falls_back": Wording("route", "In its last day of traffic, {share:share} of {candidate}'s calls used a fallback."),
-    "fails": Wording("failures", "Of {candidate}'s calls, {share:rate} failed or were cancelled."),
+    "falls_back": Wording(
+        "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
+    ),
+    "fails": Wording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled."),
     "fails_more": Wording(
         "failures",
-        "Of {candidate}'s calls, {share:rate} failed or were cancelled, against {control_share:rate} in {control}.",
+        "Of {candidate}'s requests, {share:rate} failed or were cancelled, against {control_share:rate} in {control}.",
     ),
     "fails_more_without": Wording(
         "failures",
-        "Without {dominant}, {share:rate} of {candidate}'s calls failed or were cancelled, against "
+        "Without {dominant}, {share:rate} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:rate} in {control}.",
     ),
     "no_exposure": Wording("route", "No exposure of {candidate} has come."),
@@ -61,6 +63,11 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "route",
         "{share:share} of {variation}'s units ran another route than the flag file names.",
         "If only the names differ, correct them in the flag file; see evidence doctor.",
+    ),
+    "never_ran": Wording(
+        "route",
+        "No exposure of {candidate} shows that {models} ran, in which it differs from {control}.",
+        "Check the gateway, and that the service reports every model of a request.",
     ),
     "other_route_lately": Wording(
         "route",
@@ -143,7 +150,8 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
         "{other_has:share} of {other}'s.",
-        "Publish it for every call, also where it is 0 or false. If it comes late, lengthen the metric's window.",
+        "Publish it for every request, also where it is 0 or false, and give the steps of a request one traceId. If it "
+        "comes late, lengthen the metric's window.",
     ),
     "lacks_amounts": Wording(
         "unfit",
@@ -176,9 +184,15 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "{lacks:share} of {variation}'s units have no value for {metrics}, {other_lacks:share} of {other}'s: their "
         "records were refused.",
     ),
-    "unequal_feedback": Wording(
+    "lacks_exposures": Wording(
+        "refused",
+        "{lacks:rate} of {variation}'s units have outcomes before any exposure, and {other_lacks:rate} of {other}'s, "
+        "so {metrics} cannot be compared.",
+        "Publish an exposure for every request, also if it fails or a cache answers it.",
+    ),
+    "lacks_responses": Wording(
         "unfit",
-        "{share:share} of {candidate}'s units have a value for {metrics}, and {control_share:share} of {control}'s, so "
+        "{has:share} of {variation}'s units have a value for {metrics}, and {other_has:share} of {other}'s, so "
         "these units may not be comparable.",
         "Count over all units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge "
         "sample all variations at one rate.",

@@ -27,7 +27,7 @@ INCIDENTS: Final = {
 
 FALLBACK_RATE: Final = "the fallback rate"
 FAILURE_RATE: Final = "the failure rate"
-"""The names of two shares of units, where a metric's name could stand."""
+"""The names of two rates, where a metric's name could stand."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +66,8 @@ class Sample:
     """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
     parts: Sequence["Sample"] = ()
     """The numerator and the denominator of a ratio, per unit."""
+    independent: float = 0.0
+    """For a quantile of calls: how many independent values they are worth."""
 
 
 NOTHING: Final = Sample(None, 0, 0, 0.0)
@@ -179,13 +181,25 @@ class Imbalance:
 
 
 @dataclass(frozen=True, slots=True)
+class Difference:
+    """What was seen to run of that in which a candidate differs from control."""
+
+    is_named: bool = True
+    """Whether the flag file names any difference that exposures could show."""
+    unchecked: Sequence[str] = ()
+    """The differing parts of its route that no exposure states."""
+    new_models: Mapping[str, float] = field(default_factory=dict)
+    """The models that only the candidate lists, each with the share of its answers in which it ran."""
+
+
+@dataclass(frozen=True, slots=True)
 class Calls:
-    """What became of the calls of a candidate and of control."""
+    """What became of the requests of a candidate and of control."""
 
     unanswered: MetricSeen = MetricSeen(Both(NOTHING, NOTHING))
-    """The share of a unit's calls that failed or were cancelled. Each unit counts once, however many calls it has."""
+    """The share of a unit's requests that failed or were cancelled. Each unit counts once, however many it has."""
     rates: Mapping[str, Sample] = field(default_factory=dict)
-    """The share of the candidate's units with an incident, by its name."""
+    """The candidate's rates that rollback rules limit, by the name of the incident."""
     own_route: float = 1.0
     control_route: float = 0.0
     """The shares of the candidate's calls that ran its own route, and control's."""
@@ -200,6 +214,9 @@ class Calls:
     """For how many whole days nothing has run the route of each, as far as workers have read."""
     unreported: float = 0.0
     """The share of the candidate's calls that do not say what ran."""
+    retried: Both[float] = Both(0.0, 0.0)  # noqa: RUF009 - immutable
+    """The share of attempts that failed, and were followed by another."""
+    difference: Difference = Difference()
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,13 +257,15 @@ class Losses:
     """The records of the compared phase that are missing."""
 
     refused: Mapping[str, int] = field(default_factory=dict)
-    """By variation: refused and not replayed, or without an exposure."""
+    """By variation: refused and not replayed."""
     expired: float = 0.0
     """The share of the phase that recorded gaps cover."""
     unaccounted: int = 0
     """Records of all flags without a fate."""
     unassigned: int = 0
     """Refused records that name no variation."""
+    unexposed: Mapping[str, int] = field(default_factory=dict)
+    """By variation: the units that have outcomes before any exposure. These are outside the test, and not lost."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,7 +18,7 @@ from readout.checks import check_rows, graded
 from readout.decision import PROPOSALS, advise, most_urgent, prove
 from readout.format import to_second
 from readout.observed import Observed, ordered
-from readout.proofs.evidence import describe_dominants, describe_gaps
+from readout.proofs.evidence import describe_dominants, describe_gaps, describe_responses
 from readout.proofs.hidden_harm import harm_row
 from readout.result import Decision, FullReadout, ProofRow, Readout, Routes, SignalRow, Step
 from readout.states import STAGES
@@ -86,7 +86,11 @@ def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> Fu
 
     is_split = not any(objection.rule == "split" and objection.breaks for objection in objections)
     checks = [*check_rows(observed, is_split_as_declared=is_split)]
-    notes = [note for each in assessments for note in (*describe_gaps(each), *describe_dominants(each))]
+    notes = [
+        note
+        for each in assessments
+        for note in (*describe_gaps(each), *describe_responses(each), *describe_dominants(each))
+    ]
     steps = {
         "notes": [*outline.notes, *dict.fromkeys(notes)],
         "next_step": next_step,
@@ -161,5 +165,6 @@ def _why_no_units(contract: Contract, observed: Observed, state: State | None) -
 def _routes(contract: Contract, names: Sequence[str]) -> Routes:
     """Return what each variation runs; a test of more than the model is a test of the route."""
     routes = {name: contract.variations[name] for name in names}
-    differing = [field for field in DIMENSIONS if len({getattr(route, field) for route in routes.values()}) > 1]
+    parts = dict.fromkeys([*DIMENSIONS, *(part for route in routes.values() for part in route.parts)])
+    differing = [part for part in parts if len({route.parts.get(part) for route in routes.values()}) > 1]
     return Routes("model" if differing == ["model_route"] else "route", differing, routes)

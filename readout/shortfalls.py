@@ -1,6 +1,7 @@
 """Finds the values that one variation lacks and the other has, and how far they could move a metric.
 
-One rule serves for a source, an event and a field: the variation that has more says what to expect of the other.
+One rule serves for a source, an event and a field: the variation that has more says what to expect of the other. That
+holds for values that a service owes. Those that users choose to give can only withhold a win.
 """
 
 import math
@@ -11,14 +12,18 @@ from typing import Final, Literal
 from contracts.aggregates import traits
 from contracts.flags import Metric, Ratio
 from readout.observed import Pair, Sample
+from readout.responses import is_chosen
 from readout.statistics import differ, uneven
-from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, MANY, UNUSUAL
+from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, EXPOSURE_GAP, MANY, OWED_SHARE, UNUSUAL
+from sinks.population.cohort import Both
+from sinks.population.values import is_expense
 
 _ROUNDING: Final = 1e-9
 
-Lack = Literal["events", "reports", "values", "outcomes", "fields", "calls", "amounts", "ids"]
+Lack = Literal["events", "reports", "values", "outcomes", "fields", "calls", "amounts", "ids", "exposures", "responses"]
 """What a variation lacks: all events, some reports of a feed, the values of some units or of some answered ones, a
-field of some events, the events of some calls, any value but 0, or the attribute that names the metric's unit."""
+field of some events, the events of some calls, any value but 0, the attribute that names the metric's unit, the
+exposures of some units, or values that users choose to give."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,19 +42,31 @@ class Shortfall:
     def gap(self) -> float:
         return self.shares[1] - self.shares[0]
 
+    @property
+    def pauses(self) -> bool:
+        """Whether it pauses the release if no good verdict survives it. Otherwise the test waits."""
+        if self.lack == "exposures":
+            return self.gap > EXPOSURE_GAP
+        return self.is_of_candidate and self.lack != "responses"
+
     def flattery(self, goal: str) -> float:
         """Return by how much it may make the candidate look better than it is."""
         return self.down if self.is_of_candidate == (goal == "increase") else self.up
 
     def detraction(self, goal: str) -> float:
         """Return by how much it may make the candidate look worse than it is."""
+        if self.lack == "responses":  # those who respond are the ones to compare
+            return 0.0
         return self.up if self.is_of_candidate == (goal == "increase") else self.down
 
 
-def find_shortfalls(pair: Pair, metric: Metric | Ratio, alpha: float) -> list[Shortfall]:
-    """Return what either variation lacks. `alpha` is the chance of finding something where both are alike."""
+def find_shortfalls(pair: Pair, metric: Metric | Ratio, alpha: float, exposed: Both[float]) -> list[Shortfall]:
+    """Return what either variation lacks. `alpha` is the chance of finding something where both are alike.
+
+    `exposed` has the share of each one's units that have an exposure.
+    """
     sides = [_Side(metric, alpha, *pair, is_candidate=False), _Side(metric, alpha, *pair[::-1], is_candidate=True)]
-    return [shortfall for side in sides for shortfall in side.shortfalls()]
+    return [shortfall for side in sides for shortfall in (*side.shortfalls(), *side.of_exposures(exposed))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +90,14 @@ class _Side:
         if isinstance(self.metric, Ratio):
             yield from self._of_parts()
 
+    def of_exposures(self, exposed: Both[float]) -> Iterator[Shortfall]:
+        """Yield the units that are outside the test in only this variation."""
+        own, other = exposed[::-1] if self.is_candidate else exposed
+        if other - own > EXPOSURE_GAP:
+            yield self._shortfall("exposures", (own, other), math.inf, math.inf)
+        elif own < other:
+            yield self._shortfall("exposures", (own, other), *self._reach(1 - own / other))
+
     def _of_values(self) -> Iterator[Shortfall]:
         """Yield the units without a value. Control's published failures explain as many of its own."""
         own, other = self.own, self.other
@@ -84,7 +109,8 @@ class _Side:
 
         gap = other.known - own.known - explained
         if gap > _ROUNDING and differ(valued, units, self.alpha):
-            yield self._shortfall("values", (own.known, other.known), *self._reach(gap / other.known))
+            shortfall = self._shortfall("values", (own.known, other.known), *self._reach(gap / other.known))
+            yield from self._unless_more_respond(shortfall)
         elif self.is_candidate and other.known + other.unserved >= COMPLETE_SHARE:
             # Only failures take control's values away, so they must not make other losses look usual.
             expected = other.known + max(other.unserved - own.failed, 0)
@@ -119,7 +145,18 @@ class _Side:
         read = [own.read, other.read]
         lacking = [round((1 - share) * count) for share, count in zip(shares, read, strict=True)]
         if is_expected and shares[0] < shares[1] and differ(lacking, read, self.alpha):
-            yield self._missing_terms("fields", shares, 1 - shares[0] / shares[1])
+            shortfall = self._missing_terms("fields", shares, 1 - shares[0] / shares[1])
+            is_owed = any(map(is_expense, self.metric.parts))
+            yield from [shortfall] if is_owed else self._unless_more_respond(shortfall)
+
+    def _unless_more_respond(self, shortfall: Shortfall) -> Iterator[Shortfall]:
+        """Yield the shortfall, unless users choose to give the value, and more of them do in the candidate."""
+        own, other = shortfall.shares
+        rates = Both(other, own) if self.is_candidate else Both(own, other)
+        if not is_chosen(self.metric, rates):
+            yield shortfall
+        elif self.is_candidate or rates.candidate >= OWED_SHARE:
+            yield replace(shortfall, lack="responses")
 
     def _of_calls(self) -> Iterator[Shortfall]:
         """Yield the further calls of units that have no event, if the other variation has one for each call."""
@@ -152,7 +189,7 @@ class _Side:
 
     def _of_parts(self) -> Iterator[Shortfall]:
         """Yield what the numerator and the denominator of a ratio lack."""
-        ignored = {"values", "outcomes"}  # the ratio has no value for these units either
+        ignored = {"values", "outcomes", "responses"}  # the ratio has no value for these units either
         if len({(part.reads, part.event, part.table) for part in self.metric.parts}) == 1:
             ignored |= {"reports", "calls"}  # a rate per event holds for any number of events
 

@@ -35,7 +35,13 @@ UNUSUAL: Final = 3.0
 """Standard deviations by which missing values are taken to differ from the others in the worst case."""
 
 EXPECTED_SHARE: Final = 0.75
-"""A value that this share of units has is expected of all. A rarer one is feedback, or a judge's sample."""
+"""A value that this share of control's units has is owed by all. A rarer one is chosen, as feedback is."""
+
+OWED_SHARE: Final = 0.9
+"""If this share of the candidate's units has a value that is rare in control, control may have lost its own."""
+
+EXPOSURE_GAP: Final = 0.05
+"""By which the shares of units with an exposure may differ. Random losses hit units with few requests more often."""
 
 COMPLETE_SHARE: Final = 0.98
 """Above this share of units with a value, those without one are no sign of a fault."""
@@ -55,7 +61,7 @@ SOURCE_DELAY: Final = timedelta(hours=26)
 # Routes and failures
 
 FAILURE_GAP: Final = 0.01
-"""By which the candidate's share of failed calls may exceed control's: the margin of that share."""
+"""By which the candidate's share of failed requests may exceed control's: the margin of that share."""
 
 OUTAGE_SHARE: Final = 0.1
 """Further failed calls that show an outage without a comparison. Providers fail a few percent on a bad day."""

@@ -25,12 +25,13 @@ CHECKS: Final = {
     "split": "Units in the test",
     "answered": "Have an outcome",
     "fallback": "Used a fallback",
-    "failure": "Had a call that failed",
-    "cancelled": "Had a call that was cancelled",
+    "failure": "Had a request that failed",
+    "cancelled": "Had a request that was cancelled",
     "route_drift": "Ran another route than the flag file names",
     "crossover": "Met more than one variation",
     "variation_mismatch": "Have an outcome that names another variation",
-    "refused": "Records refused, or without an exposure",
+    "refused": "Records refused",
+    "unexposed": "Units with outcomes before any exposure",
     "accounted": "Records without a fate",
 }
 PROOFS: Final = {"shown": "no problem found", "not_shown": "not known yet", "broken": "problem"}

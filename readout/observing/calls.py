@@ -6,8 +6,9 @@ import numpy as np
 
 from contracts.durations import DAY
 from readout.observed import Calls, MetricSeen, Sample
+from readout.observing.differences import read_difference
 from readout.observing.dominants import Dominance
-from readout.observing.samples import Sampler, sample_of, share_of
+from readout.observing.samples import Sampler, sample_of
 from readout.thresholds import ROUTE_SAMPLE
 from sinks.formats.arrays import Booleans
 from sinks.population.cohort import Both, Cohort
@@ -15,26 +16,28 @@ from sinks.population.entries import Group, Percentages
 from sinks.population.population import LATEST, Population
 from sinks.population.traffic import ALWAYS, Span
 from sinks.population.values import Floats, Values
+from sinks.unit_values.requests import shares_of_requests
 
 
 def read_calls(population: Population, cohort: Cohort, dominance: Dominance, recent: Mapping[str, Cohort]) -> Calls:
     """Return the calls of the compared phase, and of recent traffic; its shortest scope is first."""
-    group, weights = cohort.groups.candidate, cohort.weights.candidate
-    marks = {
-        "fallback": group["fallback"],
-        "failure": group["failed"],
-        "unanswered": group["failed"] | group["cancelled"],
+    group, weights = cohort.groups.candidate, cohort.request_weights.candidate
+    rates = {
+        "fallback": sample_of(units_with_fallback(group), weights),
+        "failure": sample_of(requests_with(group, "failures"), weights),
+        "unanswered": sample_of(requests_with(group, "unanswered"), weights),
     }
     unanswered = _unanswered(cohort)
     unanswered_lately = {scope: _unanswered(own).pair() for scope, own in recent.items() if own.is_concurrent}
 
-    ran_lately = _ran_own_route(next(iter(recent.values())))
+    last_day = next(iter(recent.values()))
+    ran_lately = _ran_own_route(last_day)[last_day.groups.candidate["calls"] > 0]
     own_route_lately = mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= ROUTE_SAMPLE else 1.0
     latest = population.cohort(cohort.names.candidate, LATEST).groups
     stops = zip(cohort.names, cohort.stops, strict=True)
     return Calls(
         unanswered=MetricSeen(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
-        rates={name: share_of(is_marked, weights) for name, is_marked in marks.items()},
+        rates=rates,
         own_route=mean_share(_ran_own_route(cohort), weights),
         control_route=mean_share(group.ran(cohort.names.control, cohort.history.contract.window_us), weights),
         own_route_lately=own_route_lately,
@@ -43,14 +46,25 @@ def read_calls(population: Population, cohort: Cohort, dominance: Dominance, rec
         is_running=Both(*(_is_running(population, name, own) for name, own in stops)),
         quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
         unreported=_unreported(population, cohort.names.candidate),
+        retried=Both(*(float(own["retries"].sum() / max(own["attempts"].sum(), 1)) for own in cohort.groups)),
+        difference=read_difference(population, cohort.names.candidate),
     )
+
+
+def requests_with(group: Group, counted: str) -> Values:
+    """Return a share of each unit's requests, such as the failure rate."""
+    shares = shares_of_requests(group[counted], group["calls"])
+    return Values(group["calls"] > 0, shares > 0, shares)
+
+
+def units_with_fallback(group: Group) -> Values:
+    return Values(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
 
 
 def _unreported(population: Population, variation: str) -> float:
     """Return the share of a variation's calls in the compared phase that say nothing of what ran."""
-    history, traffic = population.history, population.history.traffic
-    spans = history.during([population.phase], population.candidates[variation])
-    is_compared = traffic.of(variation) & np.logical_or.reduce([span.contains(traffic.last) for span in spans])
+    traffic = population.history.traffic
+    is_compared = population.traffic_of(variation)
     is_unreported = traffic.route.where(lambda *report: not any(report))
     return float(traffic.calls[is_compared & is_unreported].sum() / max(traffic.calls[is_compared].sum(), 1))
 
@@ -72,18 +86,12 @@ def mean_share(percentages: Percentages, weights: Floats, is_counted: Booleans |
 
 def _unanswered(cohort: Cohort) -> Sampler:
     """Return the share of each unit's calls that failed or were cancelled."""
-    return Sampler(cohort, Both(*(_calls_with(group, "unanswered") for group in cohort.groups)))
+    return Sampler(cohort, Both(*(requests_with(group, "unanswered") for group in cohort.groups)))
 
 
 def _share_of_calls(group: Group, counted: str) -> Sample:
     """Return a share of one variation's calls, without the weights of a comparison."""
-    return sample_of(_calls_with(group, counted), np.ones(len(group)))
-
-
-def _calls_with(group: Group, counted: str) -> Values:
-    """Return a share of each unit's calls. Units count once, so that no script outweighs the users."""
-    shares = group[counted] / group["calls"]
-    return Values(np.ones(len(group), bool), shares > 0, shares)
+    return sample_of(requests_with(group, counted), np.ones(len(group)))
 
 
 def _is_running(population: Population, variation: str, stops: Sequence[Span]) -> bool:
@@ -96,7 +104,7 @@ def _quiet_days(population: Population, variation: str) -> int:
     """Return for how many whole days nothing has run a variation's route, under whichever name."""
     traffic, routes = population.history.traffic, population.history.contract.variations
 
-    def runs_route(named: str, ran: tuple[str, str, str]) -> bool:
+    def runs_route(named: str, ran: tuple[str, str, str, str]) -> bool:
         accepting = [name for name, route in routes.items() if not route.drift(*ran)]
         return variation in accepting if accepting and named not in accepting else named == variation
 

@@ -19,7 +19,7 @@ def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
         return 1.0
     control, candidate = (
         mean_share(group.ran(cohort.names.candidate, metric.window_us), weights, values.is_due)
-        for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
+        for group, weights, values in zip(cohort.groups, cohort.request_weights, sampler.values, strict=True)
     )
     return round(candidate - control, 6)
 
@@ -51,7 +51,7 @@ def _foreign_shares(sampler: Sampler, metric: Metric | Ratio) -> Both[float]:
     cohort = sampler.cohort
     shares = []
     for is_candidate, group, weights, values in zip(
-        (False, True), cohort.groups, cohort.weights, sampler.values, strict=True
+        (False, True), cohort.groups, cohort.request_weights, sampler.values, strict=True
     ):
         percentages = group.ran(cohort.names.candidate, metric.window_us)
         percentages = 100 - percentages if is_candidate else percentages

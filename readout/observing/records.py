@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import duckdb
 
@@ -34,7 +34,7 @@ _REFUSED: Final = """
         FROM source.records
         WHERE flag_key = $flag_key AND unit_id IN (SELECT unit_id FROM lost)
     )
-    SELECT epoch_us(time), variation, reason
+    SELECT epoch_us(time), variation, reason, unit_id
     FROM lost
     WHERE NOT EXISTS (
         FROM arrived
@@ -60,16 +60,30 @@ _GAPS: Final = """
 """
 
 
+class Letters(NamedTuple):
+    """How many dead letters there are, and of how many units."""
+
+    records: int
+    units: int
+
+
 def read_refused(
     connection: duckdb.DuckDBPyConnection, flag_key: str, spans: Sequence[Span]
-) -> dict[tuple[str | None, str], int]:
+) -> dict[tuple[str | None, str], Letters]:
     """Return the dead letters from these spans that nothing has made up for, by variation and reason."""
     parameters = {"flag_key": flag_key}
     if not spans or not connection.execute(_ANY_REFUSED, parameters).fetchall()[0][0]:
         return {}
     is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
-    query = f"SELECT variation, reason, count(*) FROM ({_REFUSED}) AS lost(time) WHERE {is_within} GROUP BY ALL"  # noqa: S608 - our own query
-    return {(variation, reason): count for variation, reason, count in connection.execute(query, parameters).fetchall()}
+    query = f"""
+        SELECT variation, reason, count(*), count(DISTINCT unit_id)
+        FROM ({_REFUSED}) AS lost(time)
+        WHERE {is_within}
+        GROUP BY ALL
+        ORDER BY ALL
+    """  # noqa: S608 - our own query
+    rows = connection.execute(query, parameters).fetchall()
+    return {(variation, reason): Letters(*counts) for variation, reason, *counts in rows}
 
 
 def read_losses(population: Population, entered: Span | None) -> tuple[Losses, list[str]]:
@@ -78,11 +92,14 @@ def read_losses(population: Population, entered: Span | None) -> tuple[Losses, l
     spans = history.during([population.phase], min(population.candidates.values(), default=0))
     refused = Counter[str]()
     unassigned = 0
-    for (variation, _), count in read_refused(connection, history.contract.flag_key, spans).items():
+    unexposed = {}
+    for (variation, reason), letters in read_refused(connection, history.contract.flag_key, spans).items():
         if variation is None:
-            unassigned += count
+            unassigned += letters.records
+        elif reason == "no_exposure":
+            unexposed[variation] = letters.units
         else:
-            refused[variation] += count
+            refused[variation] += letters.records
 
     expired = Counter[str]()  # by kind of event, in µs
     gaps: list[tuple[Span, int]] = []
@@ -93,7 +110,7 @@ def read_losses(population: Population, entered: Span | None) -> tuple[Losses, l
             gaps.append((overlap, records or 0))
 
     share = max(expired.values(), default=0) / entered.length if entered else 0.0
-    losses = Losses(dict(sorted(refused.items())), min(share, 1.0), unaccounted(connection), unassigned)
+    losses = Losses(dict(sorted(refused.items())), min(share, 1.0), unaccounted(connection), unassigned, unexposed)
     return losses, [*_describe_gaps(gaps)]
 
 
@@ -107,8 +124,8 @@ def whereabouts(population: Population) -> Iterator[str]:
         yield f"Exposures so far: {listed(f'{count:,} {place}' for place, count in places.items())}."
 
     reasons = Counter[str]()
-    for (_, reason), count in read_refused(population.connection, history.contract.flag_key, [ALWAYS]).items():
-        reasons[reason] += count
+    for (_, reason), letters in read_refused(population.connection, history.contract.flag_key, [ALWAYS]).items():
+        reasons[reason] += letters.records
     if reasons:
         counts = listed(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
         yield f"Dead letters of this flag: {counts}. See evidence dlq ls."

@@ -96,7 +96,9 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
     if values.calls is None:
         ladder = _ladder(Distribution(total, weights), quantile, _effective_size(weights))
     else:
-        ladder = _ladder_of_calls(*_calls_of(values.calls, rows, has_value), weights, quantile)
+        distribution, independent = _distribution_of_calls(*_calls_of(values.calls, rows, has_value), weights, quantile)
+        ladder = _ladder(distribution, quantile, independent)
+        sample = replace(sample, independent=round(independent, 1))
     arm = _quantile_arm(ladder, weights)
     return replace(sample, arm=arm, ladder=ladder, may_be_negative=may_be_negative or ladder[0] < 0)
 
@@ -134,7 +136,7 @@ def _with_lacking(sample: Sample, values: Values, rows: Rows, has_value: Boolean
     shares = values.lacking[rows][is_lacking]
     unanswered, calls = (column[rows][is_lacking] for column in values.failures)
     units = int(np.count_nonzero(is_lacking | is_read))
-    of_failures = np.minimum(shares, unanswered / calls)
+    of_failures = np.minimum(shares, unanswered / np.maximum(calls, 1))
     return replace(sample, lacking=_average(shares, units), lacking_failed=_average(of_failures, units))
 
 
@@ -203,8 +205,10 @@ def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Flo
     return adjacent if len(adjacent) == size.sum() else calls.take(units).flatten().to_numpy(), size
 
 
-def _ladder_of_calls(values: Floats, size: Integers, weights: Floats, quantile: float) -> list[float]:
-    """Return the same over single calls. Those of one unit are alike, so they count as fewer."""
+def _distribution_of_calls(
+    values: Floats, size: Integers, weights: Floats, quantile: float
+) -> tuple[Distribution, float]:
+    """Return single calls, and their effective sample size. Those of one unit are alike, so they count as fewer."""
     call_weights = None if weights.min() == weights.max() else np.repeat(weights, size)  # equal in a single period
     distribution = Distribution(values, call_weights)
     estimate = distribution.quantiles(np.array(quantile))
@@ -215,7 +219,7 @@ def _ladder_of_calls(values: Floats, size: Integers, weights: Floats, quantile: 
     if below and below.variance:
         independent = below.value * (1 - below.value) / (below.variance / below.count)
         effective_size = min(independent, len(values) if call_weights is None else _effective_size(call_weights))
-    return _ladder(distribution, quantile, effective_size)
+    return distribution, effective_size
 
 
 def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:

@@ -1,6 +1,6 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Final
@@ -16,6 +16,7 @@ from contracts.models import parse_model
 from contracts.times import to_datetime
 from readout.format import listed, moment, rounded, to_second
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, ordered
+from readout.observing.calls import requests_with, units_with_fallback
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline
 from sinks.population.cohort import Cohort
@@ -30,6 +31,11 @@ _STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.u
 
 _FEWEST_UNITS: Final = 10
 """For a value of one day; fewer would only stretch the chart."""
+
+_RATES: Final[Mapping[str, Callable[[Group], Values]]] = {
+    FALLBACK_RATE: units_with_fallback,
+    FAILURE_RATE: partial(requests_with, counted="failures"),
+}
 
 _ByName = dict[str, dict[str, float]]
 """Values by name and variation."""
@@ -66,12 +72,18 @@ def describe_exclusions(history: History) -> Iterator[str]:
 
 
 def describe_restarts(population: Population) -> Iterator[str]:
-    """Say which comparisons began anew within the experiment."""
+    """Say which comparisons began anew within the experiment, and which went on after a change."""
     for candidate, since in population.candidates.items():
         if since > population.history.span.since:
             yield (
                 f"The comparison of {candidate} restarted on {moment(to_datetime(since))} UTC, when a route or the "
                 "assignment unit changed."
+            )
+        changes = [moment(to_datetime(time)) for time in population.history.shared_changes(candidate) if time > since]
+        if changes:
+            yield (
+                f"The routes of {candidate} and {population.control} changed alike on {listed(changes)} UTC. Units "
+                "from before still count."
             )
 
 
@@ -106,10 +118,9 @@ def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
         for metric in ordered(history.contract):
             measured = cohorts[metric.unit].measure(metric, so_far=population.is_provisional)
             add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
-        for name, column in {FALLBACK_RATE: "fallback", FAILURE_RATE: "failed"}.items():
-            marks = [group[column] for group in cohorts[None].groups]
-            if any(own.any() for own in marks):
-                shares = [Values(np.ones(len(own), bool), own, own.astype(float)) for own in marks]
+        for name, rate in _RATES.items():
+            shares = [*map(rate, cohorts[None].groups)]
+            if any(own.is_read.any() for own in shares):
                 add(incidents, name, cohorts[None], shares, None)
 
     is_own = history.span.contains(traffic.first)
@@ -163,12 +174,16 @@ def _model_changes(history: History) -> Iterator[Milestone]:
     traffic = history.traffic
     is_answered = ~traffic.is_incident & history.span.contains(traffic.first)
     for name, route in history.contract.variations.items():
-        first_calls: dict[str, tuple[int, str]] = {}
+        first_calls: dict[tuple[str, str], tuple[int, str]] = {}
         for model in sorted({model for model, *_ in traffic.route.values if model and route.accepts_model(model)}):
             is_of_model = traffic.route.where(lambda ran, *_, model=model: ran == model)
             used = traffic.extent(is_of_model & traffic.of(name) & is_answered)
-            if used and (snapshot := parse_model(model).snapshot):
-                first_calls[snapshot] = min(first_calls.get(snapshot, (ALWAYS.until, "")), (used.since, model))
+            parsed = parse_model(model)
+            if used and parsed.snapshot:
+                version = (parsed.model if route.models else "", parsed.snapshot)
+                first_calls[version] = min(first_calls.get(version, (ALWAYS.until, "")), (used.since, model))
 
-        for (_, old), (time, new) in pairwise(sorted(first_calls.values())):
-            yield Milestone(to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}")
+        in_order = sorted((family, *first) for (family, _), first in first_calls.items())
+        for (old_family, _, old), (family, time, new) in pairwise(in_order):
+            if family == old_family:  # an agent runs several models side by side
+                yield Milestone(to_second(to_datetime(time)), "model", f"New model version in {name}: {new}, was {old}")

@@ -181,7 +181,7 @@ class TrialReader:
 
 
 def units_per_day(group: Group, entered: Span) -> float:
-    """Return how many units have come per day lately, given the span in which all units entered."""
+    """Return how many units have come per day lately, given the span in which units could enter."""
     span = entered.within(Span(entered.until - LATELY, ALWAYS.until))
     rows = group.rows_in(span)
     return float((rows.stop - rows.start) * DAY / span.length) if span.length > 1 else 0.0

@@ -6,8 +6,9 @@ from typing import NamedTuple
 from contracts.aggregates import traits
 from contracts.figures import amount
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule, RollbackRule
+from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
-from readout.comparison import values_needed
+from readout.comparison import has_enough_values
 from readout.objections import Objection
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, Sample, SignalSeen
 from readout.proofs.hidden_harm import find_hidden_harm
@@ -18,10 +19,8 @@ from readout.statistics import mean_reaches, quantile_reach
 class _Threshold(NamedTuple):
     """What a rollback rule limits, over the whole phase."""
 
-    name: str
-    kind: str
+    metric: Metric | Ratio
     sample: Sample | None
-    values_needed: int
     above: float | None
     below: float | None = None
 
@@ -71,11 +70,11 @@ def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
     level = assessment.budget.calls(sum(threshold is not None for threshold in thresholds.values()))
     for rule, threshold in thresholds.items():
         sample = threshold.sample if threshold else None
-        if threshold is None or sample is None or sample.arm is None or sample.arm.count < threshold.values_needed:
+        if threshold is None or sample is None or sample.arm is None or not has_enough_values(sample, threshold.metric):
             continue
 
         errors = level.errors(sample.arm.count)
-        reach, _ = mean_reaches(sample.arm, sample.arm, errors, rare=float(threshold.kind == "proportion"))
+        reach, _ = mean_reaches(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
         if sample.ladder:
             reach = quantile_reach(sample.ladder, errors)
 
@@ -87,29 +86,29 @@ def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
             continue
         yield assessment.objection(
             "threshold",
-            [threshold.name],
+            [threshold.metric.name],
             value=rule,
-            amount=amount(reach.value, threshold.kind),
+            amount=amount(reach.value, threshold.metric.kind),
             side=side,
-            threshold=amount(limit, threshold.kind),
+            threshold=amount(limit, threshold.metric.kind),
             breaks=True,
         )
 
 
 def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
-    rates, fewest = assessment.trial.calls.rates, values_needed(share_metric(""))
+    rates = assessment.trial.calls.rates
     match rule:
         case FallbackRule():
-            return _Threshold(FALLBACK_RATE, "proportion", rates.get("fallback"), fewest, rule.above)
+            return _Threshold(share_metric(FALLBACK_RATE), rates.get("fallback"), rule.above)
         case FailureRule():
             sample = rates.get("unanswered" if rule.cancelled else "failure")
-            return _Threshold(FAILURE_RATE, "proportion", sample, fewest, rule.above)
+            return _Threshold(share_metric(FAILURE_RATE), sample, rule.above)
         case MetricRule():
             [metric] = assessment.contract.metric(rule.metric).parts
             # A value that still grows is too low so far.
             may_be_low = assessment.observed.phase != "ab" and traits(metric.aggregate).grows
             sample = assessment.trial.metrics[metric.name].overall.candidate
             below = None if may_be_low else rule.below
-            return _Threshold(metric.name, metric.kind, sample, values_needed(metric), rule.above, below)
+            return _Threshold(metric, sample, rule.above, below)
         case _:
             return None

@@ -4,16 +4,17 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
-from contracts.figures import share
+from contracts.figures import amount, share
 from contracts.flags import Metric, Ratio
 from readout.assessment import Assessment
 from readout.format import listed, moment, plain, shortlist
 from readout.objections import Objection
 from readout.observed import Dominant, ordered
 from readout.proofs.proof import Proof
+from readout.responses import is_chosen, response_rates
 from readout.rows import effect_row
 from readout.shortfalls import Shortfall
-from readout.thresholds import EXPECTED_SHARE, LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE
+from readout.thresholds import LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE
 
 
 def prove_evidence(assessment: Assessment) -> Proof:
@@ -50,6 +51,19 @@ def describe_gaps(assessment: Assessment) -> Iterator[str]:
         yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
 
 
+def describe_responses(assessment: Assessment) -> Iterator[str]:
+    """Give both response rates of the deciding metrics whose values are optional."""
+    names = assessment.names
+    for metric in assessment.deciding:
+        rates = response_rates(assessment.judgements[metric.name].comparison.pair)
+        if is_chosen(metric, rates):
+            control, candidate = (amount(rate, "proportion") for rate in rates)
+            yield (
+                f"The figures for {plain(metric.name)} are of the units that have a value: {candidate} in "
+                f"{names.candidate}, {control} in {names.control}."
+            )
+
+
 def describe_dominants(assessment: Assessment) -> Iterator[str]:
     """Name the units and customers that change a verdict, where that is no objection."""
     for metric in ordered(assessment.contract):
@@ -65,7 +79,10 @@ def _figure(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
     records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are") + " missing"
     if assessment.observed.imported is not None:
         records = {0: "no row was", 1: "1 row was"}.get(refused, f"{refused:,} rows were") + " skipped"
-    return f"Each metric's source covers {least}{share(covered)} of the units; {records}."
+    figure = f"Each metric's source covers {least}{share(covered)} of the units; {records}."
+    if unexposed := sum(assessment.unexposed):
+        figure += f" Units with outcomes before any exposure, which do not count: {unexposed:,}."
+    return figure
 
 
 def _missing_records(assessment: Assessment) -> Iterator[Objection]:
@@ -118,12 +135,8 @@ def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | No
 
 
 def _of_shortfall(assessment: Assessment, metric: Metric | Ratio, shortfall: Shortfall) -> Objection:
-    """Return the objection to what one variation lacks. It pauses the release only if that is the candidate."""
+    """Return the objection to what one variation lacks."""
     observed = assessment.observed
-    control, candidate = assessment.judgements[metric.name].comparison.pair
-    if shortfall.lack == "values" and candidate.known > 0 and 0 < control.known < EXPECTED_SHARE:
-        return assessment.objection("unequal_feedback", share=candidate.known, control_share=control.known)
-
     other, name = assessment.names if shortfall.is_of_candidate else assessment.names[::-1]
     has, other_has = shortfall.shares
     units = max(observed.units[name], 1)
@@ -144,7 +157,7 @@ def _of_shortfall(assessment: Assessment, metric: Metric | Ratio, shortfall: Sho
         other_lacks=1 - other_has,
         failed=failed,
         unit=metric.unit,
-        breaks=shortfall.is_of_candidate,
+        breaks=shortfall.pauses,
     )
 
 

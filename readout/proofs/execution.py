@@ -7,6 +7,7 @@ from contracts.figures import amount, share
 from contracts.margins import Margin
 from readout.assessment import Assessment
 from readout.comparison import Standard, compare, has_margin
+from readout.format import listed
 from readout.objections import Objection
 from readout.observed import Sample
 from readout.proofs.proof import Proof, share_metric
@@ -24,17 +25,37 @@ def prove_execution(assessment: Assessment) -> Proof:
 def _figure(assessment: Assessment) -> str:
     calls, names = assessment.trial.calls, assessment.names
     control, candidate = calls.unanswered.overall
-    figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
-    if calls.unreported == 1:
-        figure = f"The route is unchecked, since {names.candidate}'s exposures do not say what ran"
-    elif calls.unreported:
-        figure += f", unchecked for the {share(calls.unreported)} that do not say what ran"
+    figure = _route_figure(assessment)
 
     # Whoever does not say what ran may not report failures either, and then 0% would be a guess.
     if candidate.arm and (calls.unreported < 1 or _value(candidate) or _value(control)):
-        figure += f"; {amount(_value(candidate), 'proportion')} failed or were cancelled"
+        figure += f"; {amount(_value(candidate), 'proportion')} of its requests failed or were cancelled"
         figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.arm else ""
+    if any(calls.retried):
+        of_control, of_candidate = (amount(rate, "proportion") for rate in calls.retried)
+        figure += f". Failed attempts that were retried: {of_candidate} against {of_control}"
     return f"{figure}."
+
+
+def _route_figure(assessment: Assessment) -> str:
+    """Say what was seen to run, and what is unchecked."""
+    calls, names = assessment.trial.calls, assessment.names
+    difference = calls.difference
+    if calls.unreported == 1:
+        return f"The route is unchecked, since {names.candidate}'s exposures do not say what ran"
+    if not difference.is_named:
+        return f"The route is unchecked until {names.candidate}'s settings name what differs from {names.control}"
+    if difference.unchecked:
+        return (
+            f"The route is unchecked in {listed(difference.unchecked)}, which no exposure of {names.candidate} states"
+        )
+
+    figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
+    if difference.new_models:
+        figure += f" ({listed(f'{model} in {share(ran)}' for model, ran in difference.new_models.items())})"
+    if calls.unreported:
+        figure += f", unchecked for the {share(calls.unreported)} that do not say what ran"
+    return figure
 
 
 def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
@@ -88,10 +109,23 @@ def _route_objections(assessment: Assessment) -> Iterator[Objection]:
         )
     elif calls.own_route < OWN_ROUTE_SHARE:
         yield assessment.objection("other_route", variation=names.candidate, share=1 - calls.own_route)
+    elif models := _models_that_never_ran(assessment):
+        yield assessment.objection("never_ran", models=listed(models))
     elif control_drift > 1 - OWN_ROUTE_SHARE:
         yield assessment.objection("other_route", variation=names.control, share=control_drift)
     elif calls.own_route_lately < OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
         yield assessment.objection("other_route_lately", own=calls.own_route_lately)
+
+
+def _models_that_never_ran(assessment: Assessment) -> list[str]:
+    """Return the new models if none ran, or the one that names its route. Others may be aliases or spares."""
+    shares = assessment.trial.calls.difference.new_models
+    unseen = [model for model, ran in shares.items() if not ran]
+    if len(unseen) == len(shares):
+        return unseen
+    return [
+        model for model in unseen if model == assessment.contract.variations[assessment.names.candidate].model_route
+    ]
 
 
 def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:

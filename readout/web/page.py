@@ -40,6 +40,9 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
     }
     if not isinstance(readout, FullReadout):
         return from_template("page.html", **known)
+
+    settings = (name for route in readout.routes.variations.values() for name in route.settings)
+    titles = _TITLES | {f"settings.{name}": name for name in settings}
     return from_template(
         "page.html",
         **known,
@@ -50,7 +53,8 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
         effects=[*_effects(readout, plots)] if plots and readout.compared_state != "internal" else [],
         unequal=[words.CHECKS[each.name].lower() for each in readout.checks if not each.ok and each.name in INCIDENTS],
         differing=next(_differing(readout), None),
-        DIMENSIONS=_TITLES,
+        route_parts=titles,
+        differing_parts=[titles[part] for part in readout.routes.differing],
     )
 
 

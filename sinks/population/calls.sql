@@ -7,7 +7,8 @@ WITH exposures AS (
     -- A row is the one exposure of a fact.
     SELECT
         * EXCLUDE (attributes), map_entries(attributes) AS attributes, window_start AS event_time, 0 AS copy,
-        fallbacks > 0 AS fallback_used, failures > 0 AS failed, false AS cancelled, {{ fact_is_excluded }} AS is_excluded
+        fallbacks > 0 AS fallback_used, failures > 0 AS failed, false AS cancelled, {{ fact_is_excluded }} AS is_excluded,
+        NULL::VARCHAR AS event, NULL::VARCHAR AS trace_id, NULL::VARCHAR AS settings
     FROM source.facts
     ANTI JOIN uncached ON hash(unit_id) = uncached.unit
     WHERE flag_key = {{ contract.flag_key | literal }}
@@ -21,7 +22,8 @@ WITH exposures AS (
             {% for name in other_units %} OR assignment_unit = {{ name | literal }}{% endfor %}
             {% for name in contract.exclusions %} OR list_contains(segments, {{ name | literal }}){% endfor %}
             {% for name in [contract.eligible_segment] | select %} OR len(segments) > 0 AND NOT list_contains(segments, {{ name | literal }}){% endfor %}
-        ) IS TRUE AS is_excluded
+        ) IS TRUE AS is_excluded,
+        event, trace_id, {{ codes.settings_among(settings) }} AS settings
     FROM source.records
     WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure' AND dated_at >= {{ since }}
         {{ "AND assignment_unit IS NOT NULL" if has_old_events }} {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}
@@ -31,7 +33,7 @@ WITH exposures AS (
     -- Formats 1 and 2 kept attributes and exclusions in facts alone.
     SELECT
         unit_id, variation, event_time, copy, records.partition, map_entries(facts.attributes), NULL, records.model_route,
-        records.prompt_version, records.retrieval_profile, fallback_used, failed, false, {{ fact_is_excluded }}
+        records.prompt_version, records.retrieval_profile, fallback_used, failed, false, {{ fact_is_excluded }}, event, trace_id, NULL
     FROM source.records
     JOIN source.facts USING (flag_key, unit_id, variation, window_start)
     WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure' AND dated_at >= {{ since }}
@@ -42,7 +44,8 @@ WITH exposures AS (
     -- A fact stands in for its deleted events.
     SELECT
         unit_id, variation, window_start, hash(window_start, variation, number), partition, map_entries(attributes), NULL,
-        model_route, prompt_version, retrieval_profile, number < fallbacks, number < failures, false, {{ fact_is_excluded }}
+        model_route, prompt_version, retrieval_profile, number < fallbacks, number < failures, false, {{ fact_is_excluded }},
+        NULL, NULL, NULL
     FROM (
         SELECT *, unnest(range(exposures)) AS number
         FROM source.facts
@@ -55,7 +58,7 @@ owned AS (
     SELECT
         *,
         epoch_us(event_time) AS time,
-        hash(variation, model_route, prompt_version, retrieval_profile) AS report,
+        hash(variation, model_route, prompt_version, retrieval_profile, settings) AS report,
         {% if query.unit %}
         -- The attribute may be missing until a later exposure, as when a customer logs in.
         coalesce(
@@ -74,6 +77,9 @@ SELECT
     variation_number AS variation,
     CASE WHEN is_excluded THEN 0 {% for until, bits in query.scope_bits %}WHEN time < {{ until }} THEN {{ bits }} {% endfor %}ELSE 0 END::UTINYINT AS scopes,
     {{ codes.is_during(offline) }} AS is_offline,
+    {{ "list_contains(evaluation_names, event) IS TRUE" if has_evaluations else "false" }} AS is_evaluation,
+    if(trace_id IS NULL OR is_evaluation, 0, hash(owned.unit_id, trace_id)) AS trace,
+    is_cache_hit,
     fallback_used IS TRUE AS fell_back,
     failed IS TRUE AS failed,
     cancelled IS TRUE AS cancelled,

@@ -14,3 +14,10 @@ CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.
 {% macro bits_of_names(list, names) -%}
 (0{% for name in names %} + if(list_contains({{ list }}, {{ name | literal }}), {{ 2 ** loop.index0 }}, 0){% endfor %})::UTINYINT
 {%- endmacro %}
+
+{# An exposure's `settings` with only these names. Others may differ for each request, as a seed does. #}
+{% macro settings_among(names) -%}
+if(settings IS NULL, NULL, json_object(
+    {%- for name in names %}{{ name | literal }}, settings ->> {{ ("/" ~ name | replace("~", "~0") | replace("/", "~1")) | literal }}{{ ", " if not loop.last }}{% endfor -%}
+)::VARCHAR)
+{%- endmacro %}

@@ -17,7 +17,7 @@ from sinks.population.periods import Minutes, Period, find_periods
 from sinks.population.silences import find_own_silences, find_silences, find_stops
 from sinks.population.threads import map_in_threads
 from sinks.population.traffic import ALWAYS, Span
-from sinks.population.values import Floats, Values, ratio_of, values_of
+from sinks.population.values import Floats, Values, ratio_of, reports_each_step, values_of
 
 _T = TypeVar("_T")
 
@@ -57,6 +57,7 @@ class Cohort:
     @cached_property
     def periods(self) -> list[Period]:
         edits = [allocation.used.until for allocation in self.history.allocations[:-1] if allocation.used]
+        edits += self.history.shared_changes(self.names.candidate)
         return find_periods(self.groups.control.entered_at, self.groups.candidate.entered_at, edits)
 
     @property
@@ -74,13 +75,20 @@ class Cohort:
         return Both(*(np.repeat(weights / np.maximum(counts, 1), counts) for counts in units))
 
     @cached_property
+    def request_weights(self) -> Both[Floats]:
+        """The same, but 0 for units that were only assigned, and made no request."""
+        if all(group["calls"].all() for group in self.groups):
+            return self.weights
+        return Both(*(own * (group["calls"] > 0) for group, own in zip(self.groups, self.weights, strict=True)))
+
+    @cached_property
     def stops(self) -> Both[list[Span]]:
         """The times in which each variation got no traffic while others did, as after a rollback or a full rollout."""
         traffic, times = self.history.traffic, self.history.traffic.slot_times
         everything = traffic.by_slot(np.ones(len(traffic.calls), bool))
 
         # A unit's calls come together, so it takes more of them to be sure.
-        calls = np.concatenate([group["calls"] for group in self.groups]).astype(np.float32)
+        calls = np.concatenate([group["attempts"] + group["evaluations"] for group in self.groups]).astype(np.float32)
         burst = float(calls @ calls / max(calls.sum(), 1)) or 1.0
 
         def stops_of(name: str) -> Iterator[Span]:
@@ -112,13 +120,15 @@ class Cohort:
         interrupted = [] if so_far else self._interrupted(metric)
         left_out = [Span(0, self.horizon.known_since(metric, self.history)), *interrupted]
 
+        per_step = reports_each_step(self.groups.control, metric)
+
         def measure_group(group: Group, weights: Floats) -> tuple[Values, int]:
             counts = np.ones(len(group), bool)
             for span in left_out:
                 counts[group.rows_in(span)] = False
             has_ended = group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration
             pending_units = int(np.count_nonzero(weights[counts & ~has_ended]))
-            return values_of(group, metric, counts & has_ended), pending_units
+            return values_of(group, metric, counts & has_ended, per_step=per_step), pending_units
 
         measured = self.map(measure_group, self.groups, self.weights)
         values = Both(*(own for own, _ in measured))

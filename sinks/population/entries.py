@@ -110,9 +110,9 @@ class Group:
         column = self.entries.metric_columns[metric] + part
         return self[column] if column in self.entries.columns else None
 
-    def answers(self, window: int) -> npt.NDArray[np.uint8]:
-        """Return how many of each unit's calls in a metric window were answered, up to `MOST_COUNTED`."""
-        counts: npt.NDArray[np.uint8] = self[f"answers_{window}"]
+    def answers(self, window: int, *, per_step: bool = False) -> npt.NDArray[np.uint8]:
+        """Return how many of each unit's requests or steps in a metric window were answered, up to `MOST_COUNTED`."""
+        counts: npt.NDArray[np.uint8] = self[f"steps_{window}" if per_step else f"answers_{window}"]
         return counts
 
     def ran(self, variation: str, window: int) -> Percentages:

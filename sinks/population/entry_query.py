@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
 from sinks.population.aftermaths import Aftermaths
+from sinks.population.call_counts import describe_calls
 from sinks.population.history import History
 from sinks.population.progress import Meter, Progress, no_progress
 from sinks.population.routes import reported_routes
@@ -24,7 +25,7 @@ from sinks.query.metrics import Column, EventName, Source, sources_of
 from sinks.query.session import with_threads
 from sinks.query.templates import render
 from sinks.query.together import together
-from sinks.unit_values.entering import AT_ENTRY, Entering, count_members, describe_calls
+from sinks.unit_values.entering import AT_ENTRY, Entering, count_members
 from sinks.unit_values.measuring import measure
 from sinks.unit_values.pairs import number_units
 
@@ -139,7 +140,7 @@ class EntryReader:
 
     @cached_property
     def _routes(self) -> pa.Table:
-        return reported_routes(self.history.contract, self.query.variations, self.history.traffic, self.variations)
+        return reported_routes(self.history, self.query.variations, self.variations)
 
     @cached_property
     def _cached_count(self) -> int:
@@ -210,5 +211,7 @@ class EntryReader:
             "offline": self.history.during(["offline"]),
             "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
             "has_old_events": traffic.unit.where(lambda name: name is None).any(),
+            "settings": traffic.settings,
+            "has_evaluations": traffic.is_evaluation.any(),
             "events_since": traffic.events_since,
         }

@@ -13,6 +13,7 @@ from typing import Final, Literal, NamedTuple, Self
 import duckdb
 import numpy as np
 
+from contracts.changes import is_shared_change
 from contracts.errors import UnknownExperiment, UnknownFlag
 from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
@@ -75,7 +76,8 @@ class History:
         if newer is not None:
             contracts.append((newer, contracts[-1][1]))
 
-        traffic = Traffic.read(connection, flag_key)
+        routes = [route for contract, _ in contracts for route in contract.variations.values()]
+        traffic = Traffic.read(connection, flag_key, (name for route in routes for name in route.settings))
         versions = [
             Version(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in contracts
         ]
@@ -105,13 +107,33 @@ class History:
         return Span(self._start_of(self.contract), self._start_of(following) if following else ALWAYS.until)
 
     def since(self, candidate: str) -> int:
-        """Return when a candidate's comparison with control began: after something else had last run."""
+        """Return when a candidate's comparison with control began: after another difference had last run."""
         traffic = self.traffic
         is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
         is_other_unit = traffic.version.paired(traffic.unit).where(self._is_replaced_unit)
-        is_outdated = (self._ran_replaced_route & is_compared) | is_other_unit
+        is_outdated = (self._ran_route_replaced_in(self._same_test(candidate)) & is_compared) | is_other_unit
         before = traffic.extent(is_outdated & self._test.contains(traffic.last))
         return before.until if before else self.span.since
+
+    def shared_changes(self, candidate: str) -> list[int]:
+        """Return when control and a candidate last ran each route that was then changed alike in both."""
+        traffic = self.traffic
+        ran = traffic.variation.paired(traffic.route)
+        is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
+        is_answered = is_compared & ~traffic.is_incident & self.span.contains(traffic.last)
+
+        times = []
+        for before, after in pairwise(self._same_test(candidate)):
+            is_replaced = ran.where(partial(_plans, before)) & ~ran.where(partial(_plans, after))
+            if old := traffic.extent(is_answered & is_replaced):
+                times.append(old.until)
+        return times
+
+    def planned_routes(self, variation: str) -> list[Route]:
+        """Return a variation's routes from before shared changes, and last its present one."""
+        candidates = [*self.candidates()] if variation == self.contract.control else [variation]
+        contracts = [contract for candidate in candidates for contract in self._same_test(candidate)]
+        return [contract.variations[variation] for contract in (*contracts, self.contract)]
 
     def tested_routes(self) -> dict[str, Route]:
         """Return the routes of the current flag file, except for what a cleanup has removed or replaced."""
@@ -186,6 +208,18 @@ class History:
         is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}
         return Span(self.span.since, tests[-1].until) if is_over else self.span
 
+    def _same_test(self, candidate: str) -> list[Contract]:
+        """Return the current flag file, after versions of it with the routes from before each shared change."""
+        today = self.contract
+        contracts = []
+        for version in self.own_versions:
+            if is_shared_change(version.contract, today, candidate):
+                routes = dict(today.variations)
+                for name in filter(None, (candidate, today.control)):
+                    routes[name] = routes[name].with_values_of(version.contract.variations[name])
+                contracts.append(replace(today, variations=routes))
+        return [*contracts, today]
+
     def _position(self, contract: Contract) -> int:
         return max(number for number, version in enumerate(self.versions) if version.contract == contract)
 
@@ -203,10 +237,13 @@ class History:
 
     @cached_property
     def _ran_replaced_route(self) -> Booleans:
-        """Which calls ran a route that an earlier flag file planned. Correcting a name replaces nothing."""
+        return self._ran_route_replaced_in([self.contract])
+
+    def _ran_route_replaced_in(self, current: Sequence[Contract]) -> Booleans:
+        """Return which calls ran a route that only an earlier flag file planned. Correcting a name replaces nothing."""
         traffic = self.traffic
         ran = traffic.variation.paired(traffic.route)
-        is_current = ran.where(partial(_plans, self.contract))
+        is_current = np.logical_or.reduce([ran.where(partial(_plans, contract)) for contract in current])
         is_replaced = np.zeros(len(is_current), bool)
         was_ever_planned = np.zeros(len(is_current), bool)
         for version in self.versions[: self._position(self.contract)]:
@@ -215,10 +252,11 @@ class History:
             was_ever_planned |= was_planned
 
         # If the file was edited early, the old route goes on until the new one first runs.
+        shows_route = ~traffic.is_incident & ~traffic.is_evaluation
         for name in self.contract.variations:
             own = traffic.of(name)
             if old := traffic.extent(is_replaced & own):
-                new = traffic.extent(is_current & own & ~traffic.is_incident & (traffic.first >= old.until))
+                new = traffic.extent(is_current & own & shows_route & (traffic.first >= old.until))
                 is_replaced |= was_ever_planned & own & (traffic.last < (new.since if new else ALWAYS.until))
         return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
 
@@ -252,7 +290,7 @@ def _is_other_experiment(one: Contract, other: Contract) -> bool:
     return one.experiment_key not in {None, other.experiment_key}
 
 
-def _plans(contract: Contract, variation: str, ran: tuple[str, str, str]) -> bool:
+def _plans(contract: Contract, variation: str, ran: tuple[str, str, str, str]) -> bool:
     route = contract.variations.get(variation)
     return route is not None and not route.drift(*ran)
 

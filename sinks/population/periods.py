@@ -60,7 +60,7 @@ class Minutes:
 
 
 def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:
-    """Return the periods, given the ascending entry times of both variations, and when another split was declared."""
+    """Return the periods, given the ascending entry times of both variations, and of edits that start a period."""
     minutes = Minutes.of(control, candidate)
     counts = np.array([minutes.count(control), minutes.count(candidate)])
 

@@ -6,9 +6,11 @@ from functools import cached_property
 from typing import Final
 
 import duckdb
+import numpy as np
 
 from contracts.durations import DAY
 from contracts.flag_files import State
+from sinks.formats.arrays import Booleans
 from sinks.population.cohort import Both, Cohort
 from sinks.population.entries import Entries, Group
 from sinks.population.entry_query import EntryQuery
@@ -90,6 +92,14 @@ class Population:
             )
             self._entries[since, unit, only] = Entries.read(self.connection, self.history, query, self.progress)
         return self._entries[since, unit, only]
+
+    def traffic_of(self, candidate: str) -> Booleans:
+        """Return which rows of the traffic are a candidate's attempts in the compared phase."""
+        traffic = self.history.traffic
+        is_compared = np.zeros(len(traffic.calls), bool)
+        for span in self.history.during([self.phase], self.candidates[candidate]):
+            is_compared |= span.contains(traffic.last)
+        return is_compared & traffic.of(candidate) & ~traffic.is_evaluation
 
     def why_not_at(self, time: int) -> str:
         """Say why an exposure at a time makes no entry, given that it makes none."""

@@ -21,6 +21,10 @@ def interchangeable_versions(history: History, sources: Sequence[Source], attrib
     if tables or not has_all_events or any(metric.where for metric in metrics):
         return []
 
+    has_settings = history.traffic.route.where(lambda *report: report[-1] is not None).any()
+    if has_settings or history.traffic.is_evaluation.any():  # facts show neither
+        return []
+
     def is_interchangeable(contract: Contract) -> bool:
         of_outcomes = (metric for metric in metrics if metric.reads == "outcome")
         return (

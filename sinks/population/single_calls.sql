@@ -6,6 +6,11 @@ SELECT
     scopes, failed, cancelled, COLUMNS('^({{ at_entry }})$'),
     time AS entered_at,
     1 AS calls,
+    1 AS attempts,
+    0 AS evaluations,
+    0 AS retries,
+    (is_cache_hit AND NOT failed)::INTEGER AS cache_hits,
+    failed::INTEGER AS failures,
     failed::INTEGER AS unanswered,
     fell_back::INTEGER AS fallbacks,
     fell_back AS fallback,
@@ -19,6 +24,7 @@ SELECT
     {% endfor %}
     {% for window in windows %}
     , (NOT failed)::UTINYINT AS answers_{{ window }}
+    , (NOT failed)::UTINYINT AS steps_{{ window }}
     {% endfor %}
     {% for column in columns %}
     , metrics[{{ column.metric.name | literal }}] AS {{ column.name }}

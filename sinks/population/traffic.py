@@ -1,5 +1,6 @@
 """The calls of a flag, counted by time slot, variation and route."""
 
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
@@ -8,9 +9,11 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import MINUTE
-from contracts.flags import DIMENSIONS
+from contracts.flags import REPORTED
+from contracts.route_settings import HELPER_MODELS, STEP_MODELS
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.templates import render
+from sinks.unit_values.requests import find_evaluations
 
 _SLOT: Final = 5 * MINUTE
 
@@ -54,7 +57,12 @@ class Traffic:
     unit: Coded
     """The assignment unit that the calls name; None in formats 1 and 2."""
     route: Coded
-    """The model, prompt version and retrieval profile that ran; None for what the calls do not say."""
+    """The model, prompt version, retrieval profile and settings that ran; None for what the calls do not say."""
+    settings: Sequence[str]
+    """The names of the settings that `route` keeps."""
+    event: Coded
+    is_evaluation: Booleans
+    """Whether the exposures only assign their units."""
     is_incident: Booleans
     """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
     report: npt.NDArray[np.uint64]
@@ -65,20 +73,37 @@ class Traffic:
     """Earlier events were deleted because of their age; their facts stand in for them."""
 
     @classmethod
-    def read(cls, connection: duckdb.DuckDBPyConnection, flag_key: str) -> Self:
+    def read(cls, connection: duckdb.DuckDBPyConnection, flag_key: str, named_settings: Iterable[str] = ()) -> Self:
+        """Read a flag's traffic, with the settings that its flag files name."""
+        settings = sorted({*named_settings, STEP_MODELS, HELPER_MODELS})
         [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
-        query = render("population/traffic.sql", flag_key=flag_key, slot=_SLOT, events_since=events_since)
+        query = render(
+            "population/traffic.sql", flag_key=flag_key, slot=_SLOT, events_since=events_since, settings=settings
+        )
         rows = connection.sql(query).to_arrow_table()
-        model, *others = (Coded.of(rows[dimension]) for dimension in DIMENSIONS)
+        model, *others = (Coded.of(rows[dimension]) for dimension in REPORTED)
+        route = model.paired(*others)
+        variation = Coded.of(rows["variation"])
+        event = Coded.of(rows["event"])
+        is_evaluation = find_evaluations(
+            variation.codes,
+            event.codes,
+            names_route=route.where(lambda *report: any(report)),
+            fell_back=rows["fell_back"].to_numpy(),
+            is_unanswered=rows["is_incident"].to_numpy(),
+        )
         return cls(
             slot=rows["slot"].to_numpy(),
             calls=rows["calls"].to_numpy(),
             first=rows["first"].to_numpy(),
             last=rows["last"].to_numpy(),
             version=Coded.of(rows["contract_version"]),
-            variation=Coded.of(rows["variation"]),
+            variation=variation,
             unit=Coded.of(rows["assignment_unit"]),
-            route=model.paired(*others),
+            route=route,
+            settings=settings,
+            event=event,
+            is_evaluation=is_evaluation & event.where(bool),  # a fact has the route of only its first exposure
             is_incident=rows["is_incident"].to_numpy(),
             report=rows["report"].to_numpy(),
             has_segments=bool(rows["has_segments"].to_numpy().any()),

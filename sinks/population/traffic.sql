@@ -1,7 +1,9 @@
+{% import "population/codes.sql" as codes %}
 -- A row is what one variation ran in a time slot, under one version of the flag file.
 WITH calls AS (
     SELECT
         contract_version, variation, assignment_unit, model_route, prompt_version, retrieval_profile,
+        {{ codes.settings_among(settings) }} AS settings, event, fallback_used IS TRUE AS fell_back,
         if(fallback_used OR failed OR cancelled, true, false) AS is_incident, segments IS NOT NULL AS has_segments,
         epoch_us(event_time) AS time, 1 AS calls
     FROM source.records
@@ -11,7 +13,7 @@ WITH calls AS (
     -- A fact stands in for its deleted events.
     SELECT
         contract_version, variation, assignment_unit, model_route, prompt_version, retrieval_profile,
-        fallbacks + failures > 0, false, epoch_us(window_start), exposures
+        NULL, NULL, fallbacks > 0, fallbacks + failures > 0, false, epoch_us(window_start), exposures
     FROM source.facts
     WHERE flag_key = {{ flag_key | literal }} AND window_start < make_timestamptz({{ events_since }})
     {% endif %}
@@ -23,6 +25,6 @@ slots AS (
     FROM calls
     GROUP BY ALL
 )
-SELECT *, hash(variation, model_route, prompt_version, retrieval_profile) AS report
+SELECT *, hash(variation, model_route, prompt_version, retrieval_profile, settings) AS report
 FROM slots
 ORDER BY ALL

@@ -16,14 +16,14 @@ Floats = npt.NDArray[np.float64]
 
 
 class Failures(NamedTuple):
-    """How many of each unit's calls failed or were cancelled, and how many it made."""
+    """How many of each unit's requests failed or were cancelled, and how many it made."""
 
     unanswered: Integers
     calls: Integers
 
 
 class Reports(NamedTuple):
-    """How many events each unit has in a metric's window, and how many answered calls."""
+    """How many events each unit has in a metric's window, and how many answered requests."""
 
     events: npt.NDArray[np.uint8]
     answers: npt.NDArray[np.uint8]
@@ -60,8 +60,8 @@ class Values:
         return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
 
 
-def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
-    """Return a metric for the units of a group."""
+def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> Values:
+    """Return a metric for the units of a group. With `per_step`, each step of a request should have an event."""
     total, events = group.summary(metric.name), group.summary(metric.name, "_events")
     is_read = ~np.isnan(total)
     values = Values(
@@ -69,13 +69,32 @@ def values_of(group: Group, metric: Metric, is_due: Booleans) -> Values:
         is_read,
         total,
         lacking=group.summary(metric.name, "_lacking"),
-        reports=None if events is None else Reports(events, group.answers(metric.window_us)),
+        reports=None if events is None else Reports(events, group.answers(metric.window_us, per_step=per_step)),
         failures=Failures(group["unanswered"], group["calls"]),
     )
+    values = _excuse_fields(values, group, "retries")
+    if is_expense(metric) and group["cache_hits"].any():
+        values = _excuse_cache_hits(values, group, metric)
     if metric.per_call:
         size = group.summary(metric.name, "_size").astype(float)
         return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
     return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
+
+
+def is_expense(metric: Metric) -> bool:
+    """Return whether a metric is an amount in outcomes that should be low, such as a cost or a time."""
+    is_amount = metric.kind != "proportion" and metric.field is not None
+    return is_amount and metric.reads == "outcome" and metric.goal == "decrease"
+
+
+def reports_each_step(group: Group, metric: Metric) -> bool:
+    """Return whether a metric's events come about once per step, rather than once per request."""
+    events = group.summary(metric.name, "_events")
+    if events is None:
+        return False
+    requests = int(group.answers(metric.window_us).sum())
+    steps = int(group.answers(metric.window_us, per_step=True).sum())
+    return steps > requests and int(events.sum()) > (steps + requests) / 2
 
 
 def ratio_of(numerator: Values, denominator: Values) -> Values:
@@ -89,3 +108,24 @@ def ratio_of(numerator: Values, denominator: Values) -> Values:
         failures=numerator.failures,
         parts=[replace(part, size=None, calls=None, is_per_call=False) for part in (numerator, denominator)],
     )
+
+
+def _excuse_fields(values: Values, group: Group, counted: str) -> Values:
+    """Expect no field in the events of some attempts: no model answered them, so they have no price."""
+    if values.lacking is None or not group[counted].any():
+        return values
+    excused = np.divide(group[counted], np.maximum(group["attempts"], 1), dtype=np.float32)
+    return replace(values, lacking=np.maximum(values.lacking - excused, 0))
+
+
+def _excuse_cache_hits(values: Values, group: Group, metric: Metric) -> Values:
+    """Expect no cost or time of cache hits. Those that have none are left out."""
+    hits = group["cache_hits"]
+    if metric.missing is None:
+        has_only_hits = (hits > 0) & (hits + group["retries"] == group["attempts"])
+        values = replace(values, is_due=values.is_due & (values.is_read | ~has_only_hits))
+    if values.reports:
+        events, answers = values.reports
+        with_hits = np.maximum(events, np.minimum(events + hits, answers))
+        values = replace(values, reports=Reports(with_hits.astype(np.uint8), answers))
+    return _excuse_fields(values, group, "cache_hits")

@@ -29,6 +29,7 @@ _COLUMNS: Final = {
     "trace_id": "trace_id",
     "attributes": "map_from_entries(attributes)",
     "outcomes": "coalesce(outcomes, 0)",
+    "settings": "settings",
 }
 
 

@@ -50,8 +50,9 @@ class Column:
 
     @property
     def may_report_calls(self) -> bool:
-        """Whether each call may have an event that counts, so that one without it is a missing value."""
-        return _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
+        """Whether a request without an event may be a missing value: a term of a sum, or a safety check."""
+        is_owed = self.metric.aggregate == "sum" or self.metric.reads == "guardrail"
+        return is_owed and _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
 
 
 @dataclass(frozen=True, slots=True)

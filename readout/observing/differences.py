@@ -1,0 +1,59 @@
+"""Checks that what a candidate differs in from control was seen to run."""
+
+from collections import Counter
+
+import numpy as np
+
+from contracts.flags import DIMENSIONS, Route
+from contracts.route_settings import helper_models, step_models
+from readout.observed import Difference
+from sinks.population.population import Population
+from sinks.population.routes import Report
+
+
+def read_difference(population: Population, candidate: str) -> Difference:
+    routes = population.history.contract.variations
+    route = routes[candidate]
+    control = routes[population.control]
+    answers = _count_answers(population, candidate)
+
+    stated = {part for report in answers for part in Route.reported(*report).parts}
+    parts = [part for part in route.differences(control) if part in route.parts]
+    unchecked = [DIMENSIONS.get(part, part) for part in parts if answers and part not in stated]
+
+    new_models = {}
+    if "model_route" in stated:
+        new_models = _shares_of_new_models(route, control, answers)
+
+    # Another name for models that control has too says nothing, unless exposures use it.
+    is_relabelled = parts == ["model_route"] and bool(route.models) and not new_models
+    is_named = bool(parts or new_models)
+    if is_relabelled and not _share_of(route.model_route, answers):
+        is_named = not all(map(route.accepts_model, control.models or [control.model_route or ""]))
+    return Difference(is_named, unchecked, new_models)
+
+
+def _count_answers(population: Population, variation: str) -> Counter[Report]:
+    """Count a variation's exposures in the compared phase by what they say ran, without incidents."""
+    traffic = population.history.traffic
+    rows = population.traffic_of(variation) & ~traffic.is_incident
+    counts = np.bincount(traffic.route.codes[rows], traffic.calls[rows])
+    return Counter({traffic.route.values[code]: int(counts[code]) for code in np.flatnonzero(counts)})
+
+
+def _shares_of_new_models(route: Route, control: Route, answers: Counter[Report]) -> dict[str, float]:
+    """Return the share of answers in which each model ran that only the candidate lists."""
+    if route.model_route not in route.models and _share_of(route.model_route, answers):
+        return {}  # exposures name the route, which stands for its models
+    return {model: _share_of(model, answers) for model in route.models if not control.accepts_model(model)}
+
+
+def _share_of(model: str | None, answers: Counter[Report]) -> float:
+    if model is None:
+        return 0.0
+    count = 0
+    for (answered_by, _, _, settings), exposures in answers.items():
+        ran = filter(None, [answered_by, *step_models(settings), *helper_models(settings)])
+        if any(map(Route(model).accepts_model, ran)):
+            count += exposures
+    return count / max(answers.total(), 1)

@@ -1,0 +1,44 @@
+"""Tells the values that users choose to give, such as ratings and orders, from those that a service owes."""
+
+from dataclasses import replace
+
+from contracts.comparison import Arm
+from contracts.flags import Metric, Ratio
+from readout.observed import Pair, Sample
+from readout.thresholds import EXPECTED_SHARE, OWED_SHARE
+from sinks.population.cohort import Both
+from sinks.population.values import is_expense
+
+
+def is_chosen(metric: Metric | Ratio, rates: Both[float]) -> bool:
+    """Return whether a value is optional, given how often each variation has it. A safety check never is."""
+    is_check = any(part.reads == "guardrail" for part in metric.parts)
+    is_billed = rates.candidate >= OWED_SHARE and any(map(is_expense, metric.parts))
+    return all(rates) and rates.control < EXPECTED_SHARE and not (is_check or is_billed)
+
+
+def response_rates(pair: Pair) -> Both[float]:
+    """Return the share of each variation's units that have a value, and an event for it."""
+    return Both(*(sample.known * _responding_share(sample) for sample in pair))
+
+
+def among_respondents(pair: Pair, metric: Metric | Ratio) -> Pair:
+    """Return a ratio of chosen values without the units that have 0 of 0, so that it is judged as their mean is."""
+    if not is_chosen(metric, response_rates(pair)):
+        return pair
+    return Both(*map(_without_silent_units, pair))
+
+
+def _responding_share(sample: Sample) -> float:
+    """Return the share of the units with a value that have an event for any part of a ratio; 1 for other metrics."""
+    if not sample.parts or not sample.read:
+        return 1.0
+    return min(max(part.read for part in sample.parts) / sample.read, 1.0)
+
+
+def _without_silent_units(sample: Sample) -> Sample:
+    share = _responding_share(sample)
+    if sample.arm is None or share == 1:
+        return sample
+    arm = Arm(round(sample.arm.count * share), sample.arm.value, sample.arm.variance * share)
+    return replace(sample, arm=arm, read=round(sample.read * share), known=sample.known * share)
