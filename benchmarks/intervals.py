@@ -1,6 +1,6 @@
 """Measures the readout's intervals alone: false verdicts, false passes of guardrails, and the units for 80% power.
 
-python -m benchmarks.intervals [--experiments N] [--tails CSV:COLUMN ...]
+python -m benchmarks.intervals [--experiments N] [--small] [--tails CSV:COLUMN ...]
 
 `benchmarks.releases` measures whole releases, of which it can play too few for these figures.
 """
@@ -15,6 +15,7 @@ from statistics import NormalDist
 from typing import Final, NamedTuple
 
 import numpy as np
+import pyarrow as pa
 
 from contracts.comparison import Arm
 from contracts.flags import Metric
@@ -113,6 +114,42 @@ def _verdicts(
     yield compare(pair, metric, final).finding
 
 
+def small_test_errors(quantile: float | None, calls: int, units: Both[int], experiments: int) -> tuple[float, float]:
+    """Return the false verdicts and false passes of a final analysis of few units, each with so many calls.
+
+    Values are log-normal, and half of the variance of their logarithm is the unit's.
+    """
+    rng = np.random.default_rng(1)
+    primary = replace(Kind("quantile" if quantile else "mean", _lognormal, quantile).metric, per_call=calls > 1)
+    guardrail = replace(primary, role="guardrail", goal="decrease", margin=_MARGIN)
+    limit = Standard(BUDGET.metric("guardrail"), BUDGET.final_guardrail_limit)
+
+    def draw(count: int, factor: float = 1) -> Sample:
+        singles = factor * (_lognormal(rng, (count, 1)) * _lognormal(rng, (count, calls))) ** 0.5**0.5
+        lists = pa.ListArray.from_arrays(np.arange(count + 1) * calls, singles.ravel())
+        everyone = np.ones(count, bool)
+        values = Values(everyone, everyone, singles.sum(axis=1), np.full(count, float(calls)), lists)
+        return sample_of(values, np.ones(count), quantile)
+
+    verdicts = 0
+    passes = 0
+    for _ in range(experiments):
+        control = draw(units.control)
+        verdicts += compare(Both(control, draw(units.candidate)), primary, Standard(BUDGET.final)).finding != "open"
+        passes += compare(Both(control, draw(units.candidate, 1 + _MARGIN.amount)), guardrail, limit).finding in GOOD
+    return verdicts / experiments, passes / experiments
+
+
+def _print_small_tests(experiments: int) -> None:
+    sizes = [Both(30, 30), Both(570, 30), Both(60, 60), Both(100, 100), Both(1_900, 100)]
+    kinds = {"mean": (None, 1), "median": (0.5, 1), "p95": (0.95, 1), "p95 of 25 calls per unit": (0.95, 25)}
+    print(f"| false verdict, false pass | {' | '.join(f'{control} : {candidate}' for control, candidate in sizes)} |")
+    print("|---|" + "---:|" * len(sizes))
+    for name, (quantile, calls) in kinds.items():
+        errors = (small_test_errors(quantile, calls, units, experiments) for units in sizes)
+        print(f"| {name} | {' | '.join(f'{verdicts:.1%}, {passes:.1%}' for verdicts, passes in errors)} |", flush=True)
+
+
 def units_for_power(rate: float, gain: float, *, experiments: int, has_final: bool) -> float:
     """Return the units for 80% power with daily looks, as a multiple of those of a fixed-horizon test at 5%."""
     errors = NormalDist().inv_cdf(0.975) + NormalDist().inv_cdf(_POWER)
@@ -159,7 +196,12 @@ def _main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--experiments", type=int, default=1_000)
     parser.add_argument("--tails", nargs="+", metavar="CSV:COLUMN", help="Draw the values from your own data.")
+    parser.add_argument("--small", action="store_true", help="Measure tests of 30 to 100 units per variation.")
     options = parser.parse_args()
+    if options.small:
+        _print_small_tests(options.experiments)
+        return
+
     kinds = {name: kind for source in options.tails or () for name, kind in _kinds_from(source).items()} or KINDS
 
     errors = {"false verdict": false_verdicts, "false pass": false_passes}

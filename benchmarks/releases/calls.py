@@ -23,6 +23,7 @@ RETRY_CHANCE: Final = 0.25
 
 _CONVERSATIONS: Final = 6_500
 _USERS: Final = 5_000
+_ACCOUNTS: Final = 180
 _DAILY_USERS: Final = 0.08
 """Share of users with one call per day. The others have one in ten days."""
 _EMPLOYEE_CALLS: Final = 180
@@ -60,6 +61,7 @@ def draw_calls(scenario: Scenario, rng: np.random.Generator, tails: Values | Non
         "fallback_draw": rng.random(count),
         "failure_draw": rng.random(count),
         "loss_draw": rng.random(count),
+        "feature_draw": np.random.default_rng([scenario.seed, 1]).random(count),  # leaves the other draws as they are
     }
     columns["is_script"] = np.zeros(count, bool)
     calls = np.rec.fromarrays([*columns.values()], names=[*columns])
@@ -106,6 +108,10 @@ def _conversations(scenario: Scenario, rng: np.random.Generator) -> tuple[np.nda
 
 def _users(scenario: Scenario, rng: np.random.Generator) -> tuple[np.ndarray, Values, Values]:
     """Return the same for users. Daily users are easier, so a variation that gets more of them looks better."""
+    if scenario.situation == "accounts":
+        unit = np.repeat(np.arange(_ACCOUNTS), rng.poisson(6 * LAST_DAY * rng.lognormal(0, 0.3, _ACCOUNTS)))
+        return unit, _arrivals(scenario, rng, len(unit)), rng.uniform(-0.1, 0.1, _ACCOUNTS)
+
     is_daily = rng.random(_USERS) < _DAILY_USERS
     calls_per_day = np.where(is_daily, 1.0, 0.1)
     unit = np.repeat(np.arange(_USERS), rng.poisson(calls_per_day * LAST_DAY))

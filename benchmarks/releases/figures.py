@@ -4,12 +4,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import pairwise
-from typing import Final
+from typing import Final, get_args
 
 from benchmarks.releases.answers import HARMED_SEGMENT
 from benchmarks.releases.owner import STOPS, Json
 from benchmarks.releases.release import History
-from benchmarks.releases.scenario import BLIND_SPOTS, Scenario
+from benchmarks.releases.scenario import BLIND_SPOTS, Feature, Scenario
 
 Grades = Mapping[str, bool]
 """By title of the figures that a release counts for: whether the release was wrong."""
@@ -84,6 +84,33 @@ def _should_win(scenario: Scenario) -> bool:
     return scenario.truth == "better" and not has_less_evidence
 
 
+def _can_win(scenario: Scenario) -> bool:
+    return _should_win(scenario) and scenario.has_ample_units and not scenario.has_lasting_fault
+
+
+def _is_harmful(scenario: Scenario) -> bool:
+    return scenario.truth not in {"equal", "better"}
+
+
+def _passed_a_stage(history: History) -> bool:
+    return any(morning.readout["next_step"] in {"start_canary", "start_test", "expand"} for morning in history.mornings)
+
+
+def _beside_t_tests(among: str, applies: Callable[[Scenario], bool]) -> Iterator[Figure]:
+    """Yield both errors of the readout and of plain t-tests, on the same releases."""
+
+    def is_better(scenario: Scenario) -> bool:
+        return applies(scenario) and _can_win(scenario)
+
+    def is_harmful(scenario: Scenario) -> bool:
+        return applies(scenario) and _is_harmful(scenario)
+
+    yield Figure(f"{among}: the readout holds a better one", is_better, lambda history: not _became_default(history))
+    yield Figure(f"{among}: t-tests hold a better one", is_better, lambda history: not history.t_tests_ship)
+    yield Figure(f"{among}: the readout ships a harmful one", is_harmful, _harm_became_default)
+    yield Figure(f"{among}: t-tests ship a harmful one", is_harmful, lambda history: history.t_tests_ship)
+
+
 FIGURES: Final = (
     Figure(
         "the candidate is equal, and is ever called the winner",
@@ -123,7 +150,7 @@ FIGURES: Final = (
     ),
     Figure(
         "it is better, the test has ample units, and it ends as the default",
-        lambda scenario: _should_win(scenario) and scenario.has_ample_units and not scenario.has_lasting_fault,
+        _can_win,
         _became_default,
         at_least=0.9,
     ),
@@ -143,6 +170,14 @@ FIGURES: Final = (
         lambda scenario: scenario.situation == "outlier",
         _was_promised_twice,
     ),
+    Figure(
+        "its new model never runs, and it passes any stage",
+        lambda scenario: scenario.situation == "never_ran",
+        _passed_a_stage,
+        at_most=0,
+    ),
+    *_beside_t_tests("all releases", lambda _: True),
+    *_beside_t_tests("agents, caches and the like", lambda scenario: scenario.situation in get_args(Feature)),
 )
 
 

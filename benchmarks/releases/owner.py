@@ -48,7 +48,7 @@ class Owner:
         """Return the text that the flag file has on a day."""
         delay = _LATE_DAYS.get(self._scenario.editing, 0)
         written = [rollout for rollout in self._decisions if rollout.since <= max(day - delay, 0)]
-        return flag_file(self._scenario, self._plan, written[-1], self._states(written))
+        return flag_file(self._scenario, self._plan, written[-1], self._states(written), day - delay)
 
     def follow(self, day: int, readout: Json) -> None:
         """Act on the readout of a day."""

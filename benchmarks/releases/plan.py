@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from benchmarks.releases.calls import RETRY_CHANCE, Calls, Values
-from benchmarks.releases.scenario import AMPLE, DECISION_DAY, TEST_DAY, Scenario
+from benchmarks.releases.scenario import AMPLE, DECISION_DAY, RESPONSE_RATES, TEST_DAY, Scenario
 
 _DETECTABLE: Final = 1.96 + 0.84
 """Standard errors that a fixed-horizon test at a two-sided 5% detects with 80% power."""
@@ -36,6 +36,8 @@ def plan_test(scenario: Scenario, earlier: Sequence[Calls], rng: np.random.Gener
     """
     estimates = [_standard_errors(scenario, _first_windows(scenario, calls), rng) for calls in earlier]
     errors = {name: fmean(estimate[name] for estimate in estimates) for name in estimates[0]}
+    if scenario.situation == "more_ratings":
+        errors["solved"] *= math.sqrt(fmean(1 / rate for rate in RESPONSE_RATES.values()))
     ample = {name: _detectable(error, AMPLE) for name, error in errors.items()}
     if scenario.has_ample_units:
         return Plan(ample, ample["solved"])

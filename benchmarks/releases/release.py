@@ -14,6 +14,7 @@ from benchmarks.releases.plan import Plan, plan_test
 from benchmarks.releases.rollout import FLAG_KEY, Rollout
 from benchmarks.releases.scenario import LAST_DAY, Scenario, draw_scenario, time_of
 from benchmarks.releases.services import Services
+from benchmarks.releases.t_tests import t_tests_ship
 from benchmarks.releases.worker import LocalWorker, Worker
 from contracts.flags import load_contract
 from readout.lake import observe
@@ -38,6 +39,7 @@ class History:
     mornings: Sequence[Morning]
     ending: Ending | None
     """None if the release was still undecided on the last day."""
+    t_tests_ship: bool
 
 
 def prepare(scenario: Scenario, tails: Values | None = None) -> tuple[Plan, Services]:
@@ -74,7 +76,7 @@ def play(scenario: Scenario, worker: Worker, tails: Values | None = None) -> His
 
         owner.follow(day, result)
         deploy_flag_file(day)
-    return History(scenario, plan, mornings, owner.ending)
+    return History(scenario, plan, mornings, owner.ending, t_tests_ship(scenario, *prepare(scenario, tails)))
 
 
 def play_seed(seed: int, tails: Values | None = None, keep: Path | None = None) -> History:

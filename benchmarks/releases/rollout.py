@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from benchmarks.releases.plan import Plan
-from benchmarks.releases.scenario import DECISION_DAY, Scenario, Situation, time_of
+from benchmarks.releases.scenario import DECISION_DAY, HOTFIX_DAY, Scenario, Situation, time_of
 from contracts.flag_files import State
 
 FLAG_KEY: Final = "answer_model"
@@ -18,6 +18,14 @@ class Route(NamedTuple):
     planned: str
     answers: str
     prompt: str = "v1"
+    models: tuple[str, ...] = ()
+    effort: str | None = None
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """What the flag file and exposures both say."""
+        fields = {"promptVersion": self.prompt, "retrievalProfile": "baseline"}
+        return fields | {"settings": {"effort": self.effort}} if self.effort else fields
 
 
 _USUAL: Final = {"control": Route("model_a", "model_a"), "candidate": Route("model_b", "model_b")}
@@ -29,6 +37,9 @@ _ROUTES: Final[Mapping[Situation | None, Mapping[str, Route]]] = {
         "candidate": Route("model", "model-2026-01-01"),
     },
     "second_candidate": _USUAL | {"second": Route("model_c", "model_c")},
+    "new_cache": _USUAL | {"candidate": Route("model_b", "model_b", models=("cache",))},
+    "never_ran": _USUAL | {"candidate": Route("model_b", "model_a", models=("model_b", "model_a"))},
+    "effort": {"control": Route("model", "model", effort="low"), "candidate": Route("model", "model", effort="high")},
 }
 
 
@@ -44,15 +55,19 @@ class Rollout:
     """Segments that always get control."""
 
 
-def routes_of(scenario: Scenario) -> Mapping[str, Route]:
+def routes_of(scenario: Scenario, day: float = 0) -> Mapping[str, Route]:
+    if scenario.situation == "hotfix" and day >= HOTFIX_DAY:
+        return {name: route._replace(prompt="v1.1") for name, route in _USUAL.items()}
     return _ROUTES.get(scenario.situation, _USUAL)
 
 
-def flag_file(scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence[tuple[float, State]]) -> str:
-    """Return the text of the flag file; `states` has the day on which each begins."""
+def flag_file(
+    scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence[tuple[float, State]], day: float
+) -> str:
+    """Return the text of the flag file as of a day; `states` has the day on which each begins."""
     routes = {
-        variation: {"modelRoute": route.planned, "promptVersion": route.prompt, "retrievalProfile": "baseline"}
-        for variation, route in routes_of(scenario).items()
+        variation: {"modelRoute": route.planned, "models": route.models, **route.fields}
+        for variation, route in routes_of(scenario, day).items()
     }
     flag = {
         "key": FLAG_KEY,
@@ -60,16 +75,17 @@ def flag_file(scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence
         "variations": routes,
         "assignment": {"unit": f"{scenario.unit}_id", "exclusions": [*rollout.excluded]},
     }
+    metrics = metrics_of(scenario, plan)
     experiment = {
         "key": f"{FLAG_KEY}_test",
         "owner": "support",
         "decisionDate": time_of(DECISION_DAY).date().isoformat(),
-        "states": [{"state": state, "from": time_of(day).isoformat()} for day, state in states],
-        "minimumUnits": 300,
+        "states": [{"state": state, "from": time_of(since).isoformat()} for since, state in states],
+        "minimumUnits": 50 if scenario.situation == "accounts" else 300,
         "attributes": ["plan", "region", *(["customer_id"] if scenario.has_customers else [])],
-        "metrics": _metrics(scenario, plan),
+        "metrics": metrics,
         "primaryMetric": "solved",
-        "guardrailMetrics": ["cost", "latency", "retries"],
+        "guardrailMetrics": [name for name in metrics if name != "solved"],
     }
     if scenario.minimum_days:
         experiment["minimumDays"] = scenario.minimum_days
@@ -80,7 +96,7 @@ def flag_file(scenario: Scenario, plan: Plan, rollout: Rollout, states: Sequence
     return json.dumps({"flag": flag, "experiment": experiment}, indent=2)  # JSON is YAML too
 
 
-def _metrics(scenario: Scenario, plan: Plan) -> dict[str, dict[str, Any]]:
+def metrics_of(scenario: Scenario, plan: Plan) -> dict[str, dict[str, Any]]:
     solved_kind = "mean" if scenario.solved_aggregate == "sum" else "proportion"
     metrics = {
         "solved": {"event": "answered", "field": "solved", "kind": solved_kind, "aggregate": scenario.solved_aggregate},
@@ -101,4 +117,7 @@ def _metrics(scenario: Scenario, plan: Plan) -> dict[str, dict[str, Any]]:
         metric["goal"] = "increase" if name == "solved" else "decrease"
         if name != "solved" or scenario.has_primary_margin:
             metric["margin"] = f"{plan.margins[name]:.0%}"
+    if scenario.situation == "more_orders":
+        order = {"event": "ordered", "field": "amount", "aggregate": "each", "goal": "increase", "margin": "10%"}
+        metrics["order_value"] = metrics["cost"] | order
     return metrics

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal, TypeVar, get_args
 
 import numpy as np
 
@@ -20,6 +20,11 @@ DECISION_DAY: Final = 10
 LAST_DAY: Final = 14
 TURN_DAY: Final = 5
 """A candidate that turns bad does so on this day."""
+
+HOTFIX_DAY: Final = 6
+
+RESPONSE_RATES: Final = {"control": 0.3, "candidate": 0.6}
+"""With `more_ratings`."""
 
 AMPLE: Final = 4
 """Ample units are this multiple of what a fixed-horizon test at 50/50 needs for 80% power, on each metric."""
@@ -39,25 +44,43 @@ FaultKind = Literal["outage", "backlog", "refused", "lost_exposures", "missing_r
 candidate's unsolved calls. `missing_retries` and `other_ids` break the feed that does not know the flag.
 """
 
-Situation = Literal[
-    "checked",  # retries are a guardrail that reports true or false for every call
-    "unchecked",  # the same, but the candidate never calls the check
-    "routed",  # each call has a second outcome, with the small cost of a routing call
-    "unpriced",  # the same, but the candidate's answers have no cost
-    "stops_event",  # the candidate stops sending its retries on the test's second day
-    "ties",  # each outcome has a twin of the same time that says the opposite
-    "script",  # one unit of control makes as many calls as all others, and a third of them fail
-    "large_customer",  # one customer has a fifth of the units
-    "one_customer",  # the same, and the gain is all theirs
-    "flaky_control",  # control's calls fail more often, without an outcome
-    "backup",  # a third model answers 6% of the calls of both variations
-    "prompt_only",  # the same for 30%, in a test that changes only the prompt
-    "two_providers",  # both variations run one model, and answers name no provider
-    "alias",  # control pins a snapshot, and the candidate has the alias
-    "office_hours",  # no traffic at night and on weekends
-    "second_candidate",  # another candidate gets half of the traffic, and has half of the gain
-    "outlier",  # one call of the candidate costs 1,000 times the usual
+Feature = Literal[
+    "agent",  # the candidate takes three steps per request, each an exposure with the request's trace
+    "retried_attempts",  # 10% of the candidate's requests need a second attempt
+    "evaluations",  # the flag service publishes two evaluations for each request
+    "shared_cache",  # a cache answers 15% of the units of both variations, without exposures
+    "new_cache",  # a cache answers 15% of the candidate's units, with exposures but no cost or latency
+    "more_ratings",  # users choose to say whether a call was solved, and more do in the candidate
+    "more_orders",  # each solved call leads to an order, whose value is a guardrail
+    "accounts",  # the units are 180 accounts
+    "hotfix",  # the prompt of both variations changes during the test
+    "effort",  # only a setting differs
+    "never_ran",  # the candidate lists control's model beside its own, which never answers
 ]
+"""The ordinary situations of AI features."""
+
+Situation = (
+    Feature
+    | Literal[
+        "checked",  # retries are a guardrail that reports true or false for every call
+        "unchecked",  # the same, but the candidate never calls the check
+        "routed",  # each call has a second outcome, with the small cost of a routing call
+        "unpriced",  # the same, but the candidate's answers have no cost
+        "stops_event",  # the candidate stops sending its retries on the test's second day
+        "ties",  # each outcome has a twin of the same time that says the opposite
+        "script",  # one unit of control makes as many calls as all others, and a third of them fail
+        "large_customer",  # one customer has a fifth of the units
+        "one_customer",  # the same, and the gain is all theirs
+        "flaky_control",  # control's calls fail more often, without an outcome
+        "backup",  # a third model answers 6% of the calls of both variations
+        "prompt_only",  # the same for 30%, in a test that changes only the prompt
+        "two_providers",  # both variations run one model, and answers name no provider
+        "alias",  # control pins a snapshot, and the candidate has the alias
+        "office_hours",  # no traffic at night and on weekends
+        "second_candidate",  # another candidate gets half of the traffic, and has half of the gain
+        "outlier",  # one call of the candidate costs 1,000 times the usual
+    ]
+)
 """What else is special about a release."""
 
 BLIND_SPOTS: Final[Mapping[Situation | None, str]] = {
@@ -168,7 +191,7 @@ def draw_scenario(seed: int) -> Scenario:
     if scenario.truth == "worse" and rng.random() < 0.35:
         scenario = replace(scenario, harm=round(rng.uniform(1, 2), 1))
     if rng.random() < 0.5:
-        return scenario
+        return _with_feature(scenario, rng) if rng.random() < 0.7 else scenario
 
     situations = [*_OF_ANY_TRUTH, *_OF_TRUTH.get(scenario.truth, ())]
     scenario = replace(scenario, situation=situations[rng.integers(len(situations))])
@@ -183,6 +206,19 @@ def draw_scenario(seed: int) -> Scenario:
             return replace(scenario, weekend_traffic=0, minimum_days=5)
         case situation:
             return replace(scenario, worse_metric=BLIND_SPOTS.get(situation, scenario.worse_metric))
+
+
+def _with_feature(scenario: Scenario, rng: np.random.Generator) -> Scenario:
+    only_for = {"new_cache": "better", "more_orders": "better", "never_ran": "equal"}
+    features = [name for name in get_args(Feature) if only_for.get(name, scenario.truth) == scenario.truth]
+    scenario = replace(scenario, situation=features[rng.integers(len(features))])
+    match scenario.situation:
+        case "more_ratings":
+            return replace(scenario, solved_aggregate="each")
+        case "accounts":  # all enter on the test's first day, so it has one split and one day of entry
+            return replace(scenario, unit="user", window_days=3, first_share=0.5, minimum_days=None, incident_day=None)
+        case _:
+            return scenario
 
 
 def _draw_plain_scenario(seed: int, rng: np.random.Generator) -> Scenario:

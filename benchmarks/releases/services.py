@@ -12,7 +12,7 @@ from benchmarks.releases.answers import answer, is_of_large_customer, is_of_seco
 from benchmarks.releases.calls import Calls, Values
 from benchmarks.releases.plan import Plan
 from benchmarks.releases.rollout import FLAG_KEY, Rollout, routes_of
-from benchmarks.releases.scenario import TEST_DAY, Scenario, microseconds_of
+from benchmarks.releases.scenario import RESPONSE_RATES, TEST_DAY, Scenario, microseconds_of, time_of
 from contracts.columns import Kind
 from contracts.durations import DAY
 
@@ -51,6 +51,11 @@ class _Call(NamedTuple):
     latency: float
     is_hidden: bool
     """Whether a feed that favours the candidate loses this call."""
+    feature_draw: float
+
+    @property
+    def is_cacheable(self) -> bool:
+        return self.unit % 20 < 3
 
 
 class Services:
@@ -107,6 +112,7 @@ class Services:
             "cost": answers.cost.round(6),
             "latency": answers.latency.round(),
             "is_hidden": is_candidate & ~answers.solved & (calls.loss_draw < 0.5),
+            "feature_draw": calls.feature_draw,
         }
         for row in zip(*(column.tolist() for column in columns.values()), strict=True):
             yield from self._events_of_call(_Call(*row))
@@ -119,10 +125,11 @@ class Services:
         answered = call.day + _ANSWER_DAYS
 
         if not (broken == "lost_exposures" and call.is_hidden):
-            yield _event(call.day, "exposure", assigned | self._exposure(call))
+            for exposure in self._exposures(call):
+                yield _event(call.day, "exposure", assigned | exposure)
 
         for values in self._outcomes(call) if broken != "outage" else ():
-            outcome = assigned | values | {"event": "answered", "timestamp": call.answered_at}
+            outcome = assigned | values | {"event": values.get("event", "answered"), "timestamp": call.answered_at}
             if broken == "refused" and call.is_hidden and "solved" in values:
                 outcome["solved"] = "unknown"
             yield _event(max(fault.end, answered) if broken == "backlog" else answered, "outcome", outcome)
@@ -144,8 +151,12 @@ class Services:
         values = {"solved": call.solved, "cost": call.cost, "latencyMs": call.latency}
         if situation == "unpriced" and call.variation != "control":
             del values["cost"]
-        yield values
+        if situation == "more_ratings" and call.feature_draw >= RESPONSE_RATES[call.variation]:
+            del values["solved"]
+        yield {"solved": call.solved} if self._is_cache_hit(call) else values
 
+        if situation == "more_orders" and call.solved:
+            yield {"event": "ordered", "amount": round(30 + 40 * call.feature_draw, 2)}
         if situation in {"routed", "unpriced"}:
             yield {"cost": _ROUTING_COST}
         if situation == "ties":
@@ -156,16 +167,41 @@ class Services:
         has_stopped = situation == "stops_event" and call.day >= TEST_DAY + 1
         return call.variation != "control" and (situation == "unchecked" or has_stopped)
 
+    def _is_cache_hit(self, call: _Call) -> bool:
+        has_cache = self._scenario.situation == "new_cache" and call.variation == "candidate"
+        return has_cache and call.is_cacheable and not call.failed
+
+    def _exposures(self, call: _Call) -> list[dict[str, Any]]:
+        """Return all exposures of a request, in order."""
+        last = self._exposure(call)
+        is_candidate = call.variation == "candidate"
+        match self._scenario.situation:
+            case "agent" if is_candidate:
+                earlier = [last | {"failed": False}] * 2
+            case "retried_attempts" if is_candidate and call.feature_draw < 0.1:
+                earlier = [last | {"failed": True}]
+            case "evaluations":
+                unit = {name: last[name] for name in ("assignmentUnit", "attributes", "segments")}
+                earlier = [unit | {"event": "evaluated", "fallbackUsed": False}] * 2
+            case "shared_cache" if call.is_cacheable:
+                return []
+            case _:
+                return [last | {"modelRoute": "cache"} if self._is_cache_hit(call) else last]
+
+        return [
+            exposure | {"traceId": call.exposed_at, "timestamp": time_of(call.day + second / 86_400).isoformat()}
+            for second, exposure in enumerate([*earlier, last])
+        ]
+
     def _exposure(self, call: _Call) -> dict[str, Any]:
-        route = self._routes["control" if call.fell_back else call.variation]
+        route = routes_of(self._scenario, call.day)["control" if call.fell_back else call.variation]
         customer = {"customer_id": f"c{call.customer}"} if self._scenario.has_customers else {}
         return {
             "event": "called",
             "timestamp": call.exposed_at,
             "assignmentUnit": self._scenario.unit,
             "modelRoute": "backup" if call.used_backup else route.answers,
-            "promptVersion": route.prompt,
-            "retrievalProfile": "baseline",
+            **route.fields,
             "fallbackUsed": call.fell_back or call.used_backup,
             "failed": call.failed,
             "attributes": {"plan": call.plan, "region": call.region, **customer},

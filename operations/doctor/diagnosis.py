@@ -10,6 +10,7 @@ from operations.doctor.clocks import check_clocks
 from operations.doctor.findings import Detail, Diagnosis, Finding, Fine, Result
 from operations.doctor.metrics import check_metrics
 from operations.doctor.records import check_fields, check_keys, check_partitioners, check_refusals, check_topics
+from operations.doctor.requests import check_attempts
 from operations.doctor.rules import check_exposures, check_rules
 from operations.doctor.sample import Extent, FlagSample, TopicsSample, take_sample
 from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
@@ -39,6 +40,7 @@ _CHECKS_OF_FLAGS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
     check_shared_ids,
     check_sources,
     check_variations,
+    check_attempts,
     check_exposures,
     check_metrics,
     check_rules,

@@ -35,7 +35,18 @@ _BEGINNING: Final = 20
 
 _COPIED: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
 _UNREAD: Final = ["value", "key", "headers"]  # columns that would take most of the memory
-_CELLS: Final = ("flag_key", "unit_id", "variation", "fallback_used", "failed", "event_id", "checksum")
+_CELLS: Final = (
+    "flag_key",
+    "unit_id",
+    "variation",
+    "fallback_used",
+    "failed",
+    "cancelled",
+    "model_route",
+    "trace_id",
+    "event_id",
+    "checksum",
+)
 _MAPS: Final = ("values", "attributes")
 
 
@@ -52,8 +63,11 @@ class SampledEvent(NamedTuple):
     flag: str
     unit: str
     variation: str
-    fallback: bool | None  # exposures only, as is the next
+    fallback: bool | None  # exposures only, as are the next four
     failed: bool | None
+    cancelled: bool | None
+    model: str | None
+    trace: str | None
     event_id: str | None
     checksum: int
     values: Mapping[str, float]

@@ -12,6 +12,7 @@ from typing import Final
 from contracts.durations import HOUR
 from contracts.figures import percent
 from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.units import shared_id, written_otherwise
 from readout.statistics import differ, split_p_value
@@ -119,8 +120,9 @@ def usual_delay(flag: FlagSample) -> float:
 
 
 def _check_failures(flag: FlagSample) -> Result:
-    """Check that calls fail equally often in all variations."""
-    failed = {event.unit for event in flag.exposures if event.fallback or event.failed}
+    """Check that requests fail equally often in all variations."""
+    failed = {event.unit for event in flag.exposures if event.fallback}
+    failed |= {event.unit for event in last_attempts(flag.exposures) if event.failed}
     parts = by_variation(flag, flag.exposures, failed)
     if are_uneven(parts):
         what = "the variations differ in how many units had a failed call or a fallback."

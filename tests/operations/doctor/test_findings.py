@@ -349,8 +349,30 @@ def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> Non
 
 def test_every_finding_is_planted_here() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
-    elsewhere.add("unmatched_model_names")  # in the next test
+    elsewhere |= {"attempts_without_trace", "unmatched_model_names"}  # in the next tests
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
+
+
+@pytest.mark.parametrize(
+    ("failed", "traces", "is_found"),
+    [
+        (True, (..., ...), True),
+        (True, "ab", True),
+        (True, "aa", False),
+        (False, (..., ...), True),
+        (False, "ab", False),
+    ],
+)
+def test_attempts_need_a_shared_trace(failed, traces, is_found) -> None:
+    def with_attempts(sent: Sent) -> list[Sent]:
+        if sent.kind != "exposure":
+            return [sent]
+        earlier, last = (trace if trace is ... else f"{trace}{sent.at}" for trace in traces)
+        attempt = late(-MINUTE // 60)(sent.with_body(eventId=..., failed=failed, traceId=earlier))
+        return [attempt, sent.with_body(traceId=last)]
+
+    findings = found(attempt for sent in healthy() for attempt in with_attempts(sent))
+    assert ("attempts_without_trace" in findings) == is_found
 
 
 @pytest.mark.parametrize(

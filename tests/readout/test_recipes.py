@@ -1,0 +1,107 @@
+"""The code and the flag files of docs/recipes.md work together, from the client to the readout."""
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from contracts.yaml_lines import read_yaml
+from evidence_client import Assignment, Evidence, MemoryPublisher, Route
+from tests.readout.releases import SOLVED, Play, at, metric, row
+
+PAGE = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text()
+SECTIONS = dict(section.split("\n", 1) for section in PAGE.split("\n## ")[1:])
+MEASURED = {
+    name: metric(field, "mean", "sum", "decrease", event="ai_model_call", margin="200%")
+    for name, field in {"calls": "modelCalls", "cost": "estimatedCost"}.items()
+}
+
+
+def blocks(title, language):
+    return "".join(re.findall(rf"```{language}\n(.*?)```", SECTIONS[title], re.DOTALL))
+
+
+def fields(title):
+    return read_yaml(blocks(title, "yaml") or "candidate: {modelRoute: gpt-5}", "recipes.md").content
+
+
+def reply(model, tool_calls=()):
+    message = SimpleNamespace(content="hard", tool_calls=tool_calls)
+    choice = SimpleNamespace(message=message, finish_reason="tool_calls" if tool_calls else "stop")
+    usage = {"prompt_tokens": 10, "completion_tokens": 1}
+    return SimpleNamespace(object="chat.completion", model=f"{model}-2025-08-07", choices=[choice], usage=usage)
+
+
+class Service(MemoryPublisher):
+    """Runs a recipe's code, and publishes to a lake."""
+
+    def __init__(self, play, title):
+        super().__init__()
+        self.play = play
+        self.is_flaky = title == "Retries"
+        self.attempts = 0
+        self.evidence = Evidence(self, clock=lambda: at(play.now).timestamp(), prices=lambda _: 1)
+        self.code = {"evidence": self.evidence, "complete": self.complete, "call_tool": str}
+        self.code |= {"cache": {}, "ROUTING_PROMPT": ""}
+        exec(blocks(title, "python"), self.code)  # noqa: S102 - our own page
+
+    def publish(self, message):
+        self.play.lab.publish(f"{message.kind}s", message.value)
+        return True
+
+    def complete(self, model, messages, **options):
+        self.attempts += 1
+        if self.is_flaky and self.attempts % 2:
+            raise ConnectionError
+        return reply(model, ["search"] if options and len(messages) == 1 else ())
+
+    def assignments(self, count):
+        for self.play.now, unit, variation in self.play.units(0, 2, count):  # noqa: B020 - the clock
+            yield Assignment("route", unit, variation, "user", promised=Route(prompt_version="p1"))
+
+
+@pytest.mark.parametrize(
+    ("title", "function", "calls"),
+    [
+        ("An agent with tools", "agent", 2),
+        ("Several models", "plan_and_work", 2),
+        ("A router", "routed", 2),
+        ("Retries", "retried", 1),
+        ("A cache", "cached", 0.1),
+    ],
+)
+def test_a_better_feature_is_expanded(tmp_path, title, function, calls):
+    play = Play(tmp_path, routes=fields(title), metrics={"solved": SOLVED, **MEASURED}, minimumUnits=50)
+    service = Service(play, title)
+    for assignment in service.assignments(200):
+        is_candidate = assignment.variation == "candidate"
+        if is_candidate:
+            service.code[function](assignment, [assignment.unit_id[-1]])
+        else:
+            with service.evidence.run(assignment) as run:
+                run.answered(reply("gpt-4o"))
+        service.evidence.outcome(assignment, "done", {"solved": play.rng.random() < 0.3 + 0.6 * is_candidate})
+
+    result = play.read()
+    assert result.next_step == "expand"
+    assert row(result, "calls").value == row(result, "cost").value == pytest.approx(calls, abs=0.03)
+    assert result.proofs[1].text.startswith("100% of candidate's calls ran its route")
+
+
+@pytest.mark.parametrize("title", ["Thumbs", "A sampled judge", "Few large accounts"])
+def test_harm_is_rolled_back(tmp_path, title):
+    [name] = metrics = fields(title)
+    play = Play(tmp_path, metrics=metrics, primaryMetric=name, guardrailMetrics=[], minimumUnits=30)
+    service = Service(play, title)
+    for assignment in service.assignments(80 if name == "solved" else 600):
+        play.expose(play.now, assignment.unit_id, assignment.variation)
+        is_candidate = assignment.variation == "candidate"
+        are_good = play.rng.random(10) < 0.7 - 0.4 * is_candidate
+        if name == "liked" and play.rng.random() < 0.25 + 0.25 * is_candidate:
+            service.code["rated"](assignment, are_good[0])
+        if name == "score" and play.rng.random() < 0.2:
+            service.code["judged"](assignment.unit_id, at(play.now), are_good.mean())
+        for solved in are_good if name == "solved" else ():
+            service.evidence.outcome(assignment, "ticket", {"solved": solved})
+    assert play.read().next_step == "roll_back"
