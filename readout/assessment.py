@@ -94,7 +94,7 @@ class Assessment:
     @cached_property
     def _exposed(self) -> Both[float]:
         units = [self.observed.units[name] for name in self.names]
-        if not exposed_unequally(self.unexposed, units):
+        if self.has_unequal_refusals or not exposed_unequally(self.unexposed, units):  # one objection per cause
             return Both(1.0, 1.0)
         return Both(*(count / max(count + outside, 1) for count, outside in zip(units, self.unexposed, strict=True)))
 

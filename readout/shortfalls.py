@@ -155,7 +155,7 @@ class _Side:
         rates = Both(other, own) if self.is_candidate else Both(own, other)
         if not is_chosen(self.metric, rates):
             yield shortfall
-        elif self.is_candidate or rates.candidate >= OWED_SHARE:
+        elif self.is_candidate or rates.candidate >= OWED_SHARE or self._sums_expenses:
             yield replace(shortfall, lack="responses")
 
     def _of_calls(self) -> Iterator[Shortfall]:
@@ -257,6 +257,11 @@ class _Side:
         """What missing terms may add, as a multiple of their share. Terms are taken to vary as much as their mean."""
         arms = [sample.arm for sample in (self.own, self.other) if sample.arm]
         return (1 + UNUSUAL) * max((abs(arm.value) for arm in arms), default=0)
+
+    @property
+    def _sums_expenses(self) -> bool:
+        """Whether more units with a value are themselves harm, as with refunds."""
+        return isinstance(self.metric, Metric) and self.metric.aggregate == "sum" and is_expense(self.metric)
 
     @property
     def _counts_absence(self) -> bool:

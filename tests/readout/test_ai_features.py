@@ -194,7 +194,8 @@ def test_open_and_closed_windows_agree_on_drift_in_settings(start):
     planned = [None, {"tools": "v4", "seed": "1"}, {"helperModels": "o3"}, {"stepModels": "openai/gpt-4.1, "}]
     for number, settings in enumerate([*planned, {"tools": "v3"}, {"stepModels": "gpt-4.1,o3"}]):
         play.expose(0, str(number), "candidate", settings=settings)
-    for view in ("open_units", "facts"):
+    for day, view in enumerate(["open_units", "facts"]):
+        play.call(day, "clock", "control")
         play.work(close=view == "facts")
         assert play.ask(f"FROM {view} SELECT unit_id WHERE 'route_drift' IN flags ORDER BY 1") == [("4",), ("5",)]
 

@@ -34,9 +34,9 @@ def harms(result):
 @pytest.mark.parametrize(
     ("state", "share", "ran", "text"),
     [
-        ("ab", 0.98, FAILED, "100% of candidate's calls failed"),
-        ("cleanup", 1, FAILED, "100% of candidate's calls failed"),
-        ("decision", 1, FELL_BACK, "100% of candidate's calls used a fallback"),
+        ("ab", 0.98, FAILED, "100% of candidate's requests failed"),
+        ("cleanup", 1, FAILED, "100% of candidate's requests failed"),
+        ("decision", 1, FELL_BACK, "100% of candidate's requests used a fallback"),
     ],
 )
 def test_a_winner_that_stops_answering_after_its_rollout_is_paused(tmp_path, state, share, ran, text):

@@ -158,8 +158,8 @@ def test_rare_is_not_absent_but_many_rows_that_join_nothing_are(tmp_path, rows, 
     assert ("none of 200 refund events joins" in said(result)) == (proposal == "continue")
 
 
-@pytest.mark.parametrize("share", [0.2, 1])
-def test_feedback_of_few_units_names_no_winner_and_pauses_nothing(tmp_path, share):
+@pytest.mark.parametrize("share", [0.04, 1])
+def test_feedback_that_one_variation_may_have_lost_names_no_winner_and_pauses_nothing(tmp_path, share):
     play = guarded(tmp_path, liked=metric("up", "proportion", "last", "increase", event="thumb"))
     for day, unit, variation, rate in better(play, count=3_000):
         play.call(day, unit, variation, rate)

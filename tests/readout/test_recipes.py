@@ -104,4 +104,5 @@ def test_harm_is_rolled_back(tmp_path, title):
             service.code["judged"](assignment.unit_id, at(play.now), are_good.mean())
         for solved in are_good if name == "solved" else ():
             service.evidence.outcome(assignment, "ticket", {"solved": solved})
+    play.call(10, "later", "control")  # all windows have ended
     assert play.read().next_step == "roll_back"
