@@ -38,7 +38,7 @@ def _count_answers(population: Population, variation: str) -> Counter[Report]:
     traffic = population.history.traffic
     rows = population.traffic_of(variation) & ~traffic.is_incident
     counts = np.bincount(traffic.route.codes[rows], traffic.calls[rows])
-    return Counter({traffic.route.values[code]: int(counts[code]) for code in np.flatnonzero(counts)})
+    return Counter({traffic.route.values[code]: int(counts[code]) for code in np.flatnonzero(counts).tolist()})
 
 
 def _shares_of_new_models(route: Route, control: Route, answers: Counter[Report]) -> dict[str, float]:
