@@ -81,7 +81,7 @@ def _figure(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
         records = {0: "no row was", 1: "1 row was"}.get(refused, f"{refused:,} rows were") + " skipped"
     figure = f"Each metric's source covers {least}{share(covered)} of the units; {records}."
     if unexposed := sum(assessment.unexposed):
-        figure += f" Units with outcomes before any exposure, which do not count: {unexposed:,}."
+        figure += f" Units with outcomes before any exposure: {unexposed:,}."
     return figure
 
 
