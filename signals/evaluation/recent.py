@@ -34,6 +34,12 @@ class _Kept:
     def __len__(self) -> int:
         return sum(map(len, self.parts))
 
+    def drop_before(self, time: int) -> None:
+        """Drop old events once they are a tenth of all, since that copies the others."""
+        seen = self.combine()
+        if np.count_nonzero(seen.time < time) > len(seen) / 10:
+            self.parts = [seen.at(seen.time >= time)]
+
     def combine(self) -> Observations:
         if len(self.parts) != 1:
             self.parts = [together(self.parts)]
@@ -66,7 +72,7 @@ class RecentEvents:
 
         self._kept = {detector: earlier[detector] for detector in known}
         for detector, kept in self._kept.items():
-            kept.parts = [part.at(part.time >= since - detector.reach) for part in kept.parts]
+            kept.drop_before(since - detector.reach)
         if known:
             self._positions = self._read_new(manifests, known, since, self._positions)
         if added:

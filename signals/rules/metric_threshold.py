@@ -17,7 +17,7 @@ from signals.statistics.windows import STEP
 from sinks.unit_values.observations import Observations, together
 from sinks.unit_values.observing import columns_of, observe_exposures, observe_readings
 from sinks.unit_values.query import Question, units_sql
-from sinks.unit_values.sliding import LOOKBACK, SlidingUnits
+from sinks.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
 from sinks.unit_values.timeline import Timeline, improves_with_events
 
 LATEST: Final = HOUR
@@ -65,9 +65,12 @@ class MetricThreshold(Threshold[MetricRule]):
 
     def units(self, seen: Observations, since: int) -> SlidingUnits:
         """Return the units at once, unless later events could bring them back within the threshold."""
-        timeline = Timeline(self.contract, self.metric, seen.at(seen.time >= since - self._lead_time))
-        if self._is_bad_without_event or (self._improves_with_events and timeline.is_repeated()):
-            return SlidingUnits.of_ended_windows(timeline)
+        if self._is_bad_without_event or self._improves_with_events:
+            timeline = Timeline(self.contract, self.metric, seen.at(seen.time >= since - self._lead_time))
+            if self._is_bad_without_event or timeline.is_repeated():
+                return SlidingUnits.of_ended_windows(timeline)
+
+        timeline = Timeline(self.contract, self.metric, select_recent(self.metric, seen, since))
         if self.metric.missing is None:
             return SlidingUnits.of_outcomes(timeline)
         return SlidingUnits.of_exposures(timeline)

@@ -7,7 +7,7 @@ import numpy as np
 
 from contracts.aggregates import traits
 from contracts.durations import HOUR
-from contracts.flags import Metric
+from contracts.flags import ALLOWED_EARLINESS, Metric
 from sinks.formats.arrays import Integers, is_first
 from sinks.unit_values.observations import ANY_VARIATION, EXCLUDED, HASHES, UNTESTED, Observations
 from sinks.unit_values.readings import Readings, UnitValues, expand_ranges, follows_within
@@ -15,6 +15,8 @@ from sinks.unit_values.timeline import Timeline
 
 LOOKBACK: Final = 3 * HOUR
 """How far before an event its unit's earlier events are known, in µs."""
+
+_FILTER_SIZE: Final = 2**19
 
 
 class Stays(NamedTuple):
@@ -115,6 +117,17 @@ class SlidingUnits:
         if not metric.per_call:
             until = np.minimum(until, since + metric.window_us)
         return self.readings.between(unit, since, until)
+
+
+def select_recent(metric: Metric, seen: Observations, since: int) -> Observations:
+    """Return the events that the spans from a time on depend on. Sorting all of `LOOKBACK` takes five times as long."""
+    is_recent = seen.time >= since - ALLOWED_EARLINESS
+    is_context = (seen.time >= since - LOOKBACK) & (
+        seen.is_exposure | (traits(metric.aggregate).reduction.picks == "first")
+    )
+    has_readings = np.zeros(_FILTER_SIZE, bool)  # units that share a slot only cost time
+    has_readings[seen.unit[is_recent & ~seen.is_exposure] & _FILTER_SIZE - 1] = True
+    return seen.at(is_recent | (is_context & has_readings.take(seen.unit & _FILTER_SIZE - 1)))
 
 
 def _next_window(ends: Integers, time: Integers) -> Integers:
