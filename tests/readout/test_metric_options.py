@@ -148,3 +148,18 @@ TABLE = {"table": "t.csv", "kind": "mean", "aggregate": "count", "window": "1h",
 def test_contradictions_are_refused(tmp_path, definition, rule, message) -> None:
     with pytest.raises(ContractError, match=message):
         play_of(tmp_path, {"m": definition}, rollbackWhen={"r": {"metric": "m", **rule}} if rule else None)
+
+
+def test_the_audit_accepts_what_earlier_releases_made_of_quoted_numbers_and_thumbs(tmp_path, monkeypatch) -> None:
+    play = play_of(tmp_path, {"liked": metric("thumb", "proportion", "each", "increase", where={"release": "1.1"})})
+    play.lab.storage = play.storage
+    play.expose(0, "a", "control")
+    for thumb, release in [(1, "1.1"), (-1, "1.10")]:
+        play.send("outcomes", MINUTE, "a", "control", event="done", thumb=thumb, release=release)
+    play.expose(1, "later", "control")
+    with monkeypatch.context() as earlier:
+        earlier.setattr("contracts.flags.Contract.quoted_fields", frozenset())
+        earlier.setattr("sinks.unit_values.aggregating.as_counted", lambda _, values: values)
+        play.work()
+    assert play.ask("SELECT liked FROM metrics_route") == [(0,)]
+    assert audited(play.lab).clean

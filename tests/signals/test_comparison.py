@@ -1,5 +1,6 @@
 """A candidate that is worse than control is found, and one that only looks worse is not."""
 
+import json
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -152,7 +153,7 @@ class Workers:
     """A lake whose windows close after five minutes."""
 
     def __init__(self, home, *, names_flag=False):
-        self.names_flag = names_flag
+        self.home, self.names_flag = home, names_flag
         self.text = lab.FLAG.replace("24h", "5m") + "  rollbackWhen:\n    quality: {metric: resolved, worseBy: 0.03}\n"
         self.contract = lab.contract(self.text)
         self.storage = LocalStorage(home)
@@ -162,16 +163,18 @@ class Workers:
         self.restart()
 
     def restart(self):
-        self.evaluator = ComparisonEvaluator(self.storage, SignalStore(self.storage))
+        self.evaluator = ComparisonEvaluator(self.storage, SignalStore(self.storage), str(self.home))
 
-    def serve(self, hour, pairs, unsolved):
+    def serve(self, hour, pairs, unsolved, plan="team"):
         """Write pairs of units in the ten minutes from an hour on; so many more of the candidate's are unsolved."""
         for number in range(pairs):
             at = hour + number / pairs / 6
             for variation in ("control", "candidate"):
                 unit = f"{variation} {at}"
                 is_solved = number % 2 == 0 and not (variation == "candidate" and number < 2 * unsolved)
-                self.lab.publish("exposures", lab.exposure(unit, at, variation))
+                trace = f"{variation}{number}"
+                about = {"traceId": trace, "attributes": {"plan": plan, "customer": trace}}
+                self.lab.publish("exposures", lab.exposure(unit, at, variation, **about))
                 outcome = partial(lab.outcome, variation=variation) if self.names_flag else lab.unit_event
                 self.lab.publish("outcomes", outcome(unit, at, resolved=is_solved))
         self.lab.read_all(self.writer)
@@ -233,3 +236,63 @@ def test_the_last_of_two_outcomes_of_one_time_is_not_the_greater():
     outcomes = [Observations(zeros + MINUTE, unit, zeros + ANY_VARIATION, zeros + value) for value in (0.0, 1.0)]
     seen = together([Observations(zeros + MINUTE, unit, zeros, zeros + EXPOSED), *outcomes])
     assert 0.45 < values_at(2 * DAY, seen, detector_of("solved").metric).mean() < 0.55
+
+
+def test_evidence_survives_a_fix_that_both_variations_get(tmp_path):
+    workers = Workers(tmp_path, names_flag=True)
+    workers.serve(12, 200, 42)
+    assert workers.evaluate(13) == workers.evaluate(38) == []
+
+    workers.contract = lab.contract(workers.text.replace("promptVersion: p", "promptVersion: fixed"))
+    assert workers.evaluate(83) == []
+    workers.serve(84, 200, 42)
+    assert len(workers.evaluate(85)) == 1
+
+
+@pytest.mark.parametrize(("route", "signals"), [("b", 1), ("c", 0)], ids=["same route", "new route"])
+def test_a_segment_rule_does_not_blame_a_route_for_the_one_before(tmp_path, route, signals):
+    workers = Workers(tmp_path)
+    workers.serve(12, 200, 80)
+    text = workers.text.replace("worseBy", "attribute: plan, segments: [team], worseBy")
+    workers.contract = lab.contract(text.replace("modelRoute: b", f"modelRoute: {route}"))
+    assert len(workers.evaluate(13)) == signals
+
+
+@pytest.mark.parametrize("columns", ["unit: customer, columns: {unit: id, time: at", "columns: {trace: id"])
+def test_a_rule_on_a_table_is_behind_until_it_can_be_read(tmp_path, caplog, columns):
+    workers = Workers(tmp_path)
+    workers.serve(12, 100, 0)
+    workers.contract = lab.contract(
+        workers.text.replace("event: done, field: resolved", f"table: t.csv, {columns}, value: v}}")
+    )
+    assert workers.evaluate(13) == workers.evaluate(13.5) == []
+    assert "t.csv" in caplog.text
+    assert workers.evaluator.evaluated == {("route", "window"): lab.NOON + HOUR}
+
+    exposures = map(json.loads, workers.lab.logs["exposures"])
+    rows = [f"{each['traceId']},{each['timestamp']},{each['variation'] == 'control'}" for each in exposures]
+    (tmp_path / "t.csv").write_text("\n".join(["id,at,v", *rows]))
+    [signal] = workers.evaluate(14)
+    assert (signal.evidence.numbers["value"], signal.evidence.numbers["control"]) == (0, 1)
+
+
+def test_a_small_segment_of_a_busy_flag_is_not_sampled(tmp_path):
+    workers = Workers(tmp_path)
+    workers.serve(12, 200, 0, plan="free")
+    workers.serve(13, 20, 0)
+    [detector] = detectors_of(
+        lab.contract(workers.text.replace("worseBy", "attribute: plan, segments: [team], worseBy"))
+    )
+    recent = RecentEvents(workers.storage, max_events=200)
+    seen = recent.read([workers.writer.base], [detector], lab.NOON + 3 * HOUR)[detector]
+    assert (len(np.unique(seen.unit)), recent.one_in(detector)) == (40, 1)
+
+
+def test_reading_goes_on_when_files_were_replaced_since_the_snapshot(tmp_path):
+    workers = Workers(tmp_path)
+    workers.serve(12, 20, 0)
+    outdated = workers.writer.base
+    workers.serve(13, 20, 0)
+    workers.storage.delete(*{segment.name for segment in outdated.segments} - workers.writer.base.live())
+    [detector] = detectors_of(workers.contract)
+    assert len(np.unique(RecentEvents(workers.storage).read([outdated], [detector], lab.NOON)[detector].unit)) == 80

@@ -100,6 +100,21 @@ def test_the_advice_moves_a_wrong_bound_in_the_right_direction(bound: str, advic
     assert message.endswith(advice)
 
 
+@pytest.mark.parametrize(
+    ("definition", "margin"),
+    [
+        ("{event: done, kind: mean, aggregate: count, window: 1h, goal: increase}", "100%"),
+        ("{event: done, field: v, kind: mean, aggregate: any, window: 1h, goal: decrease}", "1"),
+        ("{kind: ratio, numerator: resolved, denominator: cost, goal: increase}", "150%"),
+    ],
+)
+def test_a_margin_that_no_candidate_can_exceed_is_an_error(definition: str, margin: str) -> None:
+    metric = ("  primaryMetric:", f"    m: {definition}\n  primaryMetric:")
+    rule = ("  rollbackWhen:\n", f"  rollbackWhen:\n    r: {{metric: m, worseBy: {margin}}}\n")
+    [message] = messages("rollback-bounds", metric, rule)
+    assert "never fires" in message
+
+
 def test_the_example_breaks_no_rule() -> None:
     assert found(EXAMPLE) == []
 
