@@ -18,7 +18,7 @@ from rich.text import Text
 from cli.console import Exit, JsonOption, print_table, say, shown_progress, typed
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
 from contracts.text import safe
-from operations.forgetting import Copies, await_workers, copies_outside
+from operations.forgetting import Copies, await_workers, copies_outside, source_topics
 from pipeline.clock import Clock
 from pipeline.read.topic_checks import Topic
 from pipeline.read.topics import describe_topics
@@ -84,7 +84,13 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
 
     erasure = Erasure(
-        settings.lake, ids, attributes, keep_facts=keep_facts, clock=Clock().now, new_id=lambda: uuid4().hex[:12]
+        settings.lake,
+        ids,
+        attributes,
+        keep_facts=keep_facts,
+        has_sources=bool(source_topics(settings)),
+        clock=Clock().now,
+        new_id=lambda: uuid4().hex[:12],
     )
     with shown_progress("partitions read") as progress:
         erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, progress))

@@ -12,7 +12,7 @@ import typer
 from cli.console import Exit, JsonOption, say, shown_progress, write
 from cli.readout import readout
 from contracts.text import safe
-from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question, parse_condition
+from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question, combine, parse_condition
 from operations.importing.job import Dialogue, Import, ImportRequest, ImportResult
 from operations.memory import without_collector
 from pipeline.settings import load
@@ -35,6 +35,10 @@ def import_files(  # noqa: PLR0913 - the options of the command
     replace: Annotated[
         bool, typer.Option("--replace", help="With --local: replace the flag's earlier imports.")
     ] = False,
+    single_look: Annotated[
+        bool,
+        typer.Option("--single-look", help="The test is over, and was not stopped for its figures: needs fewer units."),
+    ] = False,
     control: Annotated[str | None, _column("The control, for a new flag file.", "NAME")] = None,
     unit: Annotated[str | None, _column("The ID of what was assigned. Without one, each row is a unit.")] = None,
     rows_are_units: Annotated[bool, _column("Each row was assigned by itself.", None, "--rows-are-units")] = False,
@@ -53,7 +57,9 @@ def import_files(  # noqa: PLR0913 - the options of the command
     ] = None,
     attribute: Annotated[list[str] | None, _column("An attribute for segments. Can be repeated.")] = None,
     ignore: Annotated[list[str] | None, _column("A column that does not matter. Can be repeated.")] = None,
-    where: Annotated[list[str] | None, _column("Only rows with this value. Can be repeated.", "COLUMN=VALUE")] = None,
+    where: Annotated[
+        list[str] | None, _column("Only rows with this value; != negates. Can be repeated.", "COLUMN=VALUE")
+    ] = None,
     source: Annotated[
         Path | None, _column("A source file that maps the rows to events, as for a topic.", "FILE")
     ] = None,
@@ -83,6 +89,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         ignored=tuple(ignore or ()),
         where=tuple(map(parse_condition, where or ())),
         dates=dates,
+        single_look=single_look,
         source=None if source is None else str(source.absolute()),
     )
     is_terminal = sys.stdin.isatty() and sys.stderr.isatty() and not as_json
@@ -120,11 +127,15 @@ def _ask(question: Question) -> Answer | None:
     """Ask on the terminal. There is no default answer: that would be a guess."""
     answers = {str(number): answer for number, answer in enumerate(question.answers, 1)}
     _note("\n".join(["", safe(question.text), *(f"  {number}  {answer}" for number, answer in answers.items())]))
+    wanted = "one or more numbers" if question.takes_several else "a number"
     while True:
-        typer.echo("Type a number, or press Enter to leave it open: ", nl=False, err=True)
+        typer.echo(f"Type {wanted}, or press Enter to leave it open: ", nl=False, err=True)
         typed = sys.stdin.readline().strip()
         if not typed or typed in answers:
             return answers.get(typed)
+        numbers = typed.replace(",", " ").split()
+        if question.takes_several and numbers and answers.keys() >= {*numbers}:
+            return combine([answers[number] for number in numbers])
 
 
 def _report(result: ImportResult, *, local: bool) -> None:

@@ -105,7 +105,14 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
         job.dead_letters()
     else:
         job.since(start)
+    if count := job.corrections.uncorrected:
+        problem = (
+            f"{_many(count, 'changed event')} cannot be corrected; the first form may count, unless workers refused it"
+        )
+        typer.echo(f"evidence: {problem}. Relay into new topics and a new lake before you decide", err=True)
     _report(job.publisher.tallies, job.sources, job.gone, as_json=as_json)
+    if count:
+        raise typer.Exit(Exit.PARTLY)
 
 
 def _report(

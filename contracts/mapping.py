@@ -4,32 +4,25 @@ Events get single values only. So a path that leads to a whole object, such as a
 counts name fields and paths, never a value.
 """
 
-import math
+import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from datetime import UTC, date, datetime, time, tzinfo
-from decimal import Decimal
-from functools import partial
-from typing import Any, Final, Literal, NamedTuple
+from datetime import date
+from typing import Any, Final, NamedTuple
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 from contracts.columns import Kind
-from contracts.record_paths import Fields, Finder, finder
-from contracts.source_files import ATTRIBUTE, REQUIRED, Condition, Conversion, EventEntry, Negation, Origin
-from contracts.times import UNSET, epoch_time, parse_time, to_datetime
+from contracts.conditions import Condition
+from contracts.conversions import ABSENCES, NAMES, Absence, Absent, Converter, Incomplete, as_text, converter
+from contracts.durations import HOUR
+from contracts.record_paths import Fields, Finder, expander, finder
+from contracts.source_files import ATTRIBUTE, EVENT_FIELDS, NESTED, REQUIRED, Changes, EventEntry, Origin, paths_of
+from contracts.times import to_datetime, to_microseconds
+from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
+from contracts.wire_forms import as_number
 
-Absence = Literal["no_value", "not_in_map", "wrong_type"]
-
-ABSENCES: Final[Mapping[Absence, str]] = {
-    "no_value": "has no value",
-    "not_in_map": "has a value that map lacks",
-    "wrong_type": "has a value of the wrong type",
-}
-
-_NAMES: Final = frozenset({"event", "eventId", "unitId", "flagKey", "experimentKey", "variation"})
-_PLAIN: Final = frozenset({str, int, float, bool})
+_LONGEST_ID: Final = 256
+_LONGEST_NAME: Final = 100  # in a dead letter
 
 
 class MappedEvent(NamedTuple):
@@ -37,6 +30,37 @@ class MappedEvent(NamedTuple):
 
     kind: Kind
     fields: dict[str, Any]
+    given_id: str = ""
+    """The ID as the record has it."""
+    unreadable: Sequence[tuple["MappedField", Absence]] = ()
+    """Fields that are left out although the record has a value."""
+
+    @property
+    def name(self) -> str | None:
+        """The name by which metrics select it."""
+        return self.fields.get("guardrail" if self.kind == "guardrail" else "event")
+
+    @property
+    def flag(self) -> str | None:
+        return self.fields.get("flagKey") or self.fields.get("experimentKey")
+
+    def as_lost(self) -> "LostEvent":
+        time = self.fields.get("timestamp")
+        hour = to_microseconds(time) // HOUR * HOUR if time else None
+        return LostEvent(self.kind, _known(self.name), _known(self.flag), hour)
+
+
+class LostEvent(NamedTuple):
+    """What is known of an event that a record should have given. None stands for any value."""
+
+    kind: Kind | None = None
+    name: str | None = None
+    flag: str | None = None
+    """The key of a flag or an experiment."""
+    hour: int | None = None
+    """The start of the hour of its event time, in µs."""
+    is_published: bool = False
+    """Whether it only lacks a value."""
 
 
 class Mapped(NamedTuple):
@@ -45,6 +69,7 @@ class Mapped(NamedTuple):
     events: list[MappedEvent]
     problem: str | None
     """Why an entry that matches gives no event."""
+    lost: tuple[LostEvent, ...] = ()
 
 
 class MappedField(NamedTuple):
@@ -66,214 +91,195 @@ class SourceMapping:
         """How often each field was left out, and why. The caller may clear it."""
         self.entries = [CompiledEntry(number, entry, self.absent) for number, entry in enumerate(entries)]
 
-    def apply(self, record: Fields, record_id: str, record_time: int) -> Mapped:
+    @property
+    def possible_events(self) -> tuple[LostEvent, ...]:
+        """What a record that was never read may have given."""
+        return tuple(dict.fromkeys(entry.possible_event for entry in self.entries))
+
+    def apply(self, record: Fields, record_id: str, record_time: int, sequence: int = 0) -> Mapped:
         """Map a record. Its ID, and its time in µs, are those of events that have none of their own.
 
-        The join treats events of one kind with the same ID as duplicates, so a record's second one gets `#2` appended.
+        Its time and then `sequence` order the changes of a row.
         """
         events = []
         problem = None
-        kinds = []
+        lost: tuple[LostEvent, ...] = ()
+        repeats: dict[object, int] = {}
         for entry in self.entries:
-            if not entry.matches(record):
-                continue
-            kinds.append(entry.kind)
-            try:
-                fields = entry.build(record, record_id, record_time)
-            except _Incomplete as incomplete:
-                problem = problem or str(incomplete)
-                continue
-            if (count := kinds.count(entry.kind)) > 1:
-                fields["eventId"] += f"#{count}"
-            events.append(MappedEvent(entry.kind, fields))
-        return Mapped(events, problem)
+            for index, element in enumerate(entry.elements(record)):
+                is_match = entry.matches(element)
+                if not is_match and not entry.is_change(element):
+                    continue
+                event, fault = entry.build(element, f"{record_id}*{index}" if index else record_id, is_match=is_match)
+                if fault:
+                    problem = problem or fault
+                    lost += (event.as_lost(),)
+                    continue
+
+                if "timestamp" not in event.fields:
+                    event.fields["timestamp"] = to_datetime(record_time)
+                if entry.has_changes:
+                    event.fields.update({VERSION: record_time, SEQUENCE: sequence})
+                else:
+                    event.fields["eventId"] = _identify(event, repeats)
+                events.append(event)
+        return Mapped(events, problem, lost)
+
+    def deletions(self, tombstone: Fields, record_time: int, sequence: int) -> list[MappedEvent]:
+        """Return what a record without a value deletes: the rows whose ID is in its key."""
+        events = []
+        for entry in self.entries:
+            if entry.is_change(tombstone):
+                event, fault = entry.build(tombstone, "", is_match=False)
+                if not fault:
+                    event.fields.update(
+                        {"timestamp": to_datetime(record_time), VERSION: record_time, SEQUENCE: sequence}
+                    )
+                    events.append(event)
+        return events
 
 
 class CompiledEntry:
     """One entry of a source file."""
 
     def __init__(self, number: int, entry: EventEntry, absent: Counter[tuple[MappedField, Absence]]) -> None:
+        changes = entry.changes or Changes.model_validate({})
         self.kind = entry.kind
+        self.has_changes = entry.changes is not None
+        self.elements = expander(entry.lists)
+        """Returns a record once for each element of the lists that the entry's paths name."""
         self._number = number
         self._absent = absent
-        self._required = REQUIRED[entry.kind]
-        self._conditions = [(finder([path]), *_accepted(condition)) for path, condition in entry.where.items()]
-        self._constants = {name: as_text(value) if name in _NAMES else value for name, value in entry.set.items()}
+        self._required = REQUIRED[entry.kind] + (("eventId",) if self.has_changes else ())
+        self._is_wanted = _predicate(entry.where)
+        self._is_of_table = _predicate(changes.of)
+        self._is_deleted = _predicate(changes.deleted_when) if changes.deleted_when else lambda _: False
+        self._constants = {name: as_text(value) if name in NAMES else value for name, value in entry.set.items()}
         self._fields = [_compile(number, name, origin) for name, origin in entry.fields.items()]
-        self._attributes = [name for name in {**entry.set, **entry.fields} if name.startswith(ATTRIBUTE)]
+        self._nested = [name for name in {**entry.set, **entry.fields} if name.startswith(NESTED[entry.kind])]
+
+        fixed = {name: value for name, value in self._constants.items() if name not in entry.fields}
+        self.possible_event = MappedEvent(entry.kind, fixed).as_lost()
 
     def matches(self, record: Fields) -> bool:
-        for find, values, is_negated in self._conditions:
+        if self.has_changes and (self._is_deleted(record) or not self._is_of_table(record)):
+            return False
+        return self._is_wanted(record)
+
+    def is_change(self, record: Fields) -> bool:
+        return self.has_changes and self._is_of_table(record)
+
+    def build(self, record: Fields, record_id: str, *, is_match: bool) -> tuple[MappedEvent, str | None]:
+        """Return the event, and why it is incomplete. A change of a row that does not match gives a deletion."""
+        fields, absences, fault = self._read(record)
+        if not is_match:
+            kept: Fields = {
+                name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
+            }
+            deletion = MappedEvent(self.kind, {"unitId": DELETED, **kept, DELETED: True})
+            return deletion, self._lack(["eventId"], fields, absences)
+
+        for absence in absences:
+            self._absent[absence] += 1
+        required = self._required
+        if ("flagKey" in fields or "experimentKey" in fields) != ("variation" in fields):
+            required += ("variation", "flagKey")
+        fault = fault or self._lack(required, fields, absences)
+
+        given_id = fields.setdefault("eventId", record_id)
+        for name in self._nested:
+            if name in fields:
+                parent, _, key = name.partition(".")
+                fields.setdefault(parent, {})[key] = as_text(fields.pop(name))
+        unreadable = [(field, why) for field, why in absences if why != "no_value"]
+        return MappedEvent(self.kind, fields, given_id, unreadable), fault
+
+    def _read(self, record: Fields) -> tuple[dict[str, Any], list[tuple[MappedField, Absence]], str | None]:
+        fields: dict[str, Any] = self._constants.copy()
+        absences: list[tuple[MappedField, Absence]] = []
+        fault = None
+        for find, convert, field in self._fields:
             value = find(record)
-            if value is not None and type(value) is not str:
-                value = as_text(value) or ""  # an object is a value, but equals none
-            if (value in values) is is_negated:
+            try:
+                if value is None:
+                    absences.append((field, "no_value"))
+                elif type(value := convert(value)) is Absent:
+                    absences.append((field, value.why))
+                else:
+                    fields[field.name] = value
+            except Incomplete as incomplete:
+                fault = str(incomplete)
+        return fields, absences, fault
+
+    def _lack(
+        self, required: Iterable[str], fields: Fields, absences: Sequence[tuple[MappedField, Absence]]
+    ) -> str | None:
+        for name in required:
+            if name not in fields:
+                causes = [f": {field.paths} {ABSENCES[why]}" for field, why in absences if field.name == name]
+                return f"events.{self._number} has no {name}{''.join(causes)}"
+        return None
+
+
+def mark_unreadable(event: MappedEvent) -> str | None:
+    """Mark an outcome's values that are no numbers, and describe one that has the wrong type for any use.
+
+    Text is no fault by itself, since conditions read it. Only a flag file tells whether a metric needs a number.
+    """
+    if event.kind != "outcome":
+        return None
+    fields = event.fields
+    names = [name for name in fields if name not in EVENT_FIELDS["outcome"] and type(as_number(fields[name])) is str]
+    fault = None
+    for mapped, why in event.unreadable:
+        if mapped.name in EVENT_FIELDS["outcome"] or mapped.name.startswith(ATTRIBUTE):
+            continue
+        if why == "wrong_type":
+            fault = mapped.describe(why)
+        if why == "wrong_type" or mapped.name not in fields:  # a default stands for the values that `map` lacks
+            names.append(mapped.name)
+    for name in names:
+        fields[UNREADABLE + name] = True
+    return fault
+
+
+def _identify(event: MappedEvent, repeats: dict[object, int]) -> str:
+    """Return an ID that other entries do not affect, unless they give the same event: those are numbered.
+
+    The join tells a flag's outcomes and guardrails apart by their ID alone, so theirs includes the name.
+    """
+    event_id = event.given_id
+    flag = event.flag
+    name = None if event.kind == "exposure" else event.name
+    if flag and name:
+        event_id += f"#{name}"
+
+    key = (event.kind, flag, name, event.fields["unitId"], event_id)
+    repeats[key] = repeats.get(key, 0) + 1
+    if repeats[key] > 1:
+        event_id += f"#{repeats[key]}"
+    if len(event_id) > _LONGEST_ID:
+        return hashlib.sha256(event_id.encode(errors="replace")).hexdigest()
+    return event_id
+
+
+def _known(name: object) -> str | None:
+    return name if isinstance(name, str) and name.isprintable() and len(name) <= _LONGEST_NAME else None
+
+
+def _predicate(where: Mapping[str, object]) -> Callable[[Fields], bool]:
+    conditions = [(finder([path]), Condition.of(path, wanted)) for path, wanted in where.items()]
+
+    def holds(record: Fields) -> bool:
+        for find, condition in conditions:
+            value = find(record)
+            if not condition.matches(as_text(value) if isinstance(value, (UUID, date)) else value):
                 return False
         return True
 
-    def build(self, record: Fields, record_id: str, record_time: int) -> dict[str, Any]:
-        """Return the fields of the event."""
-        event: dict[str, Any] = self._constants.copy()
-        for name, find, convert, field in self._fields:
-            value = find(record)
-            if value is None:
-                self._absent[field, "no_value"] += 1
-            elif type(value := convert(value)) is _Absent:
-                self._absent[field, value.why] += 1
-            else:
-                event[name] = value
-        self._check_complete(event, record)
-
-        if "eventId" not in event:
-            event["eventId"] = record_id
-        if "timestamp" not in event:
-            event["timestamp"] = to_datetime(record_time)
-        for name in self._attributes:
-            if name in event:
-                event.setdefault("attributes", {})[name.removeprefix(ATTRIBUTE)] = as_text(event.pop(name))
-        return event
-
-    def _check_complete(self, event: Fields, record: Fields) -> None:
-        for name in self._required:
-            if name not in event:
-                raise self._lacks(name, record)
-        if ("flagKey" in event or "experimentKey" in event) != ("variation" in event):
-            raise self._lacks("flagKey" if "variation" in event else "variation", record)
-
-    def _lacks(self, name: str, record: Fields) -> "_Incomplete":
-        for _, find, convert, field in self._fields:
-            if field.name == name:
-                value = find(record)
-                why: Absence = "no_value" if value is None else convert(value).why
-                return _Incomplete(f"events.{self._number} has no {name}: {field.paths} {ABSENCES[why]}")
-        return _Incomplete(f"events.{self._number} has no {name}")
+    return holds
 
 
-def as_text(value: object) -> str | None:
-    """Return a single value as people write it: `true`, `7`, `0.5`. Return None for anything else."""
-    match value:
-        case str():
-            return value
-        case bool():
-            return "true" if value else "false"
-        case float() if value.is_integer():
-            return str(int(value))
-        case int() | float() | Decimal() | UUID():
-            return str(value)
-        case date():
-            return value.isoformat()
-        case _:
-            return None
-
-
-def paths_of(origin: Origin) -> Sequence[str]:
-    paths = origin.from_ if isinstance(origin, Conversion) else origin
-    return [paths] if isinstance(paths, str) else paths
-
-
-class _Incomplete(Exception):
-    """A record lacks what its event needs."""
-
-
-class _Absent(NamedTuple):
-    why: Absence
-
-
-_NOT_IN_MAP: Final = _Absent("not_in_map")
-_WRONG_TYPE: Final = _Absent("wrong_type")
-
-_Converter = Callable[[Any], Any]
-"""Returns the value for the event, or `_Absent`."""
-
-
-def _accepted(condition: Condition) -> tuple[frozenset[str | None], bool]:
-    """Return the values of a condition as text, and whether it is negated."""
-    values = condition.not_ if isinstance(condition, Negation) else condition
-    listed = values if isinstance(values, tuple) else [values]
-    return frozenset(as_text(value) or None for value in listed), isinstance(condition, Negation)
-
-
-def _compile(number: int, name: str, origin: Origin) -> tuple[str, Finder, _Converter, MappedField]:
+def _compile(number: int, name: str, origin: Origin) -> tuple[Finder, Converter, MappedField]:
     paths = paths_of(origin)
-    return name, finder(paths), _converter(name, origin), MappedField(number, name, " or ".join(paths))
-
-
-def _converter(name: str, origin: Origin) -> _Converter:
-    convert = _name if name in _NAMES else {"segments": _segments, "attributes": _attributes}.get(name, _single)
-    if name == "timestamp":
-        zone = origin.zone if isinstance(origin, Conversion) else None
-        return partial(_time, ZoneInfo(zone) if zone else None)
-    if not isinstance(origin, Conversion):
-        return convert
-
-    if origin.map is not None:
-        table = {key: convert(value) for key, value in origin.map.items()}
-        otherwise = _NOT_IN_MAP if origin.otherwise is None else convert(origin.otherwise)
-        return lambda value: table.get(as_text(value) or "", otherwise)
-    if origin.times is not None:
-        return partial(_product, origin.times, convert)
-    return convert
-
-
-def _name(value: object) -> object:
-    return value if type(value) is str else as_text(value) or _WRONG_TYPE
-
-
-def _single(value: object) -> object:
-    if type(value) in _PLAIN:
-        return value
-    return float(value) if isinstance(value, Decimal) else _name(value)
-
-
-def _segments(value: object) -> object:
-    names = [*map(as_text, value if isinstance(value, list) else [value])]
-    return _WRONG_TYPE if None in names else names
-
-
-def _attributes(value: object) -> object:
-    if not isinstance(value, Mapping):
-        return _WRONG_TYPE
-    return {str(name): text for name, part in value.items() if (text := as_text(part))}
-
-
-def _product(factor: float, convert: _Converter, value: Any) -> object:  # noqa: ANN401 - whatever a record holds
-    try:
-        product = float(value) * factor
-    except (TypeError, ValueError, OverflowError):
-        return _WRONG_TYPE
-    return convert(float(f"{product:.15g}")) if math.isfinite(product) else _WRONG_TYPE  # 7 * 0.01 is 0.07
-
-
-def _time(zone: tzinfo | None, value: object) -> datetime | _Absent:
-    """Read a time. One that is unreadable fails its event: the record's time could be far from it."""
-    if isinstance(value, str):
-        if value in UNSET:
-            return _Absent("no_value")
-        value = _parse(value)
-    elif isinstance(value, date) and not isinstance(value, datetime):
-        value = datetime.combine(value, time())
-
-    if isinstance(value, datetime):
-        if value.tzinfo is not None:
-            return value if value.tzinfo is UTC else value.astimezone(UTC)
-        if zone is not None:
-            return value.replace(tzinfo=zone).astimezone(UTC)
-        raise _Incomplete("timestamp has no time zone; name it, as in timestamp: {from: PATH, zone: UTC}")
-    if isinstance(value, int | float | Decimal):
-        if value == 0:
-            return _Absent("no_value")
-        if (microseconds := epoch_time(float(value))) is not None:
-            return to_datetime(microseconds)
-    raise _Incomplete("timestamp is neither an ISO 8601 time nor a Unix time between 2000 and 2100")
-
-
-def _parse(text: str) -> datetime | float | None:
-    if text[4:5] != "-":
-        with suppress(ValueError):
-            return float(text)
-    try:
-        return datetime.fromisoformat(text)
-    except ValueError:
-        with suppress(ValueError):
-            return to_datetime(parse_time(text))
-    return None
+    return finder(paths), converter(name, origin), MappedField(number, name, " or ".join(paths))

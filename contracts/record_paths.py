@@ -1,9 +1,11 @@
 """Finds values in other systems' records by path.
 
-A path is split at dots, but a key that contains dots is found too. A number selects an element of a list, and text that
-holds a JSON object is read as one. `null` and empty text are no value.
+A path is split at dots, but a key that contains dots is found too. A number selects an element of a list, and `*` each
+of them. Text that holds JSON is read as that. `null` and empty text are no value.
 """
 
+import re
+from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import date
@@ -16,6 +18,12 @@ Fields = Mapping[str, Any]
 """A record as its format was decoded, or a row of a file."""
 
 Finder = Callable[[Fields], Any]
+
+TYPE: Final = "$type"
+"""The field of an Avro record or a Protobuf message that has the name of its type."""
+
+IS_UNSET: Final = "$unset"
+"""Follows the name of a Protobuf field to ask whether its value is only the default."""
 
 _DEEPEST: Final = 12  # levels that `list_paths` shows
 _TYPES: Final = (
@@ -34,13 +42,47 @@ def finder(paths: Sequence[str]) -> Finder:
     if len(finders) == 1:
         return finders[0]
 
+    unset_finders = [_path_finder(path + IS_UNSET) for path in paths]
+
     def find_first(record: Fields) -> Any:  # noqa: ANN401 - whatever a record holds
-        for find in finders:
-            if (value := find(record)) is not None:
+        default = None
+        for find, is_unset in zip(finders, unset_finders, strict=True):
+            value = find(record)
+            if value is None:
+                continue
+            if type(record) is dict or not is_unset(record):
                 return value
-        return None
+            if default is None:
+                default = value
+        return default
 
     return find_first
+
+
+def lists_in(path: str) -> list[str]:
+    """Return the beginnings of a path that stand for each element of a list."""
+    return [path[: star.end()] for star in re.finditer(r"\.\*(?=\.|$)", path)]
+
+
+def expander(lists: Sequence[str]) -> Callable[[Fields], list[Fields]]:
+    """Return a function that repeats a record for each element of nested lists, with the element at the list's path."""
+    finders = {path: _path_finder(path.removesuffix(".*")) for path in lists}
+
+    def expand(record: Fields) -> list[Fields]:
+        records: list[Any] = [record]
+        for path, find in finders.items():
+            records = [ChainMap({path: element}, outer) for outer in records for element in elements_of(find(outer))]
+        return records
+
+    return expand
+
+
+def elements_of(value: object) -> list[Any]:
+    """Return a list's elements. A single value stands for a list of one."""
+    value = _opened(value)
+    if value is None:
+        return []
+    return value if isinstance(value, list) else [value]
 
 
 def list_paths(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
@@ -50,7 +92,7 @@ def list_paths(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str,
         for key, part in value.items():
             yield from list_paths(part, (*path, str(key)))
     elif isinstance(value, list) and value and isinstance(value[0], Mapping) and len(path) < _DEEPEST:
-        yield from list_paths(value[0], (*path, "0"))
+        yield from list_paths(value[0], (*path, "*"))
     elif value is not None and value != "" and path:
         yield ".".join(path), next((name for types, name in _TYPES if isinstance(value, types)), "text")
 
@@ -95,7 +137,7 @@ def _search(value: object, path: str) -> object:
 
 
 def _opened(value: object) -> object:
-    if isinstance(value, str) and value.startswith("{"):
+    if isinstance(value, str | bytes) and value.lstrip()[:1] in {"{", "[", b"{", b"["}:
         with suppress(ValueError, RecursionError):
             return msgspec.json.decode(value)
     return value

@@ -4,17 +4,20 @@ The descriptions are those of the JSON Schema that editors read. `contracts.mapp
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
+from itertools import pairwise
 from typing import Annotated, Any, Final, Literal
 from zoneinfo import ZoneInfo
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Field, Tag, ValidationError
 
 from contracts.columns import Kind
+from contracts.conditions import Wanted
 from contracts.errors import ContractError
 from contracts.events import MODELS, Name
 from contracts.flag_reader import FieldProblem, field_problem
+from contracts.record_paths import lists_in
 from contracts.yaml_lines import YamlFile, read_yaml
 
 Format = Literal["json", "avro", "protobuf"]
@@ -34,6 +37,13 @@ REQUIRED: Final[Mapping[Kind, tuple[str, ...]]] = {
 }
 
 ATTRIBUTE: Final = "attributes."
+
+NESTED: Final[Mapping[Kind, tuple[str, ...]]] = {
+    "exposure": (ATTRIBUTE, "settings."),
+    "outcome": (ATTRIBUTE,),
+    "guardrail": (ATTRIBUTE,),
+}
+"""How the names of fields begin that are one entry of a map."""
 
 
 def _zone(name: str) -> str:
@@ -64,20 +74,10 @@ TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
 
 _OnePath = Annotated[RecordPath, Tag("[one]")]
 _Paths = Annotated[tuple[RecordPath, ...], Field(min_length=1), Tag("[list]")]
-_OneValue = Annotated[Constant | None, Tag("[one]")]
-_Values = Annotated[tuple[Constant | None, ...], Field(min_length=1), Tag("[list]")]
 
 
 class _Block(BaseModel):
     model_config = ConfigDict(strict=True, frozen=True, extra="forbid", allow_inf_nan=False)
-
-
-class Negation(_Block):
-    """Matches all values but these."""
-
-    not_: Annotated[_OneValue | _Values, Discriminator(_shape)] = Field(
-        alias="not", description="A value, or a list of values. `{not: null}` matches if the path has any value."
-    )
 
 
 class Conversion(_Block):
@@ -86,29 +86,58 @@ class Conversion(_Block):
     from_: Annotated[_OnePath | _Paths, Discriminator(_shape)] = Field(
         alias="from", description="A path, or a list of paths of which the first with a value counts."
     )
-    map: dict[str, Constant] | None = Field(None, description="Replaces each value. Other values are absent.")
+    map: dict[str, Constant | None] | None = Field(
+        None, description="Replaces each value. Other values are unreadable."
+    )
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
+    scale: int | None = Field(None, ge=0, le=100, description="Reads a decimal in Base64 with so many decimal places.")
     zone: Annotated[str, AfterValidator(_zone)] | None = Field(
         None, description="For `timestamp`: the time zone of times that have none, such as `UTC`."
     )
 
 
-Condition = Annotated[_OneValue | _Values | Annotated[Negation, Tag("[block]")], Discriminator(_block_or_shape)]
 Origin = Annotated[_OnePath | _Paths | Annotated[Conversion, Tag("[block]")], Discriminator(_block_or_shape)]
+
+
+def paths_of(origin: Origin) -> Sequence[str]:
+    paths = origin.from_ if isinstance(origin, Conversion) else origin
+    return [paths] if isinstance(paths, str) else paths
+
+
+class Changes(_Block):
+    """The records are changes of a table's rows. Only the last version of each `eventId` counts, if it matches."""
+
+    of: dict[RecordPath, Wanted] = Field({}, description="Conditions that select the table, if the topic has several.")
+    deleted_when: dict[RecordPath, Wanted] = Field({}, alias="deletedWhen", description="Conditions of a deletion.")
 
 
 class EventEntry(_Block):
     """Gives one event for each record that matches."""
 
     kind: Kind = Field(description="The kind of event.")
-    where: dict[RecordPath, Condition] = Field(
+    where: dict[RecordPath, Wanted] = Field(
         {}, description="By path: the value that it must have, or a list of values. `null` stands for no value."
     )
     set: dict[Name, Constant] = Field(
         {}, description="Constant fields of the event. For a field that `fields` names too, this is its default."
     )
     fields: dict[Name, Origin] = Field({}, description="By field of the event: its path in the record.")
+    changes: Changes | None = Field(None, description="For change data capture: the last version of a row counts.")
+
+    @property
+    def paths(self) -> list[str]:
+        paths = [*self.where]
+        if self.changes:
+            paths += [*self.changes.of, *self.changes.deleted_when]
+        for origin in self.fields.values():
+            paths += paths_of(origin)
+        return paths
+
+    @property
+    def lists(self) -> list[str]:
+        """The beginnings of its paths that end with `*`, the shortest first."""
+        return sorted({prefix for path in self.paths for prefix in lists_in(path)}, key=len)
 
 
 class SourceFile(_Block):
@@ -128,7 +157,7 @@ class SourceFile(_Block):
         return (self.topic,) if isinstance(self.topic, str) else self.topic
 
 
-_BLOCKS: Final[Mapping[int, type[BaseModel]]] = {1: SourceFile, 3: EventEntry}
+_BLOCKS: Final[Mapping[int, type[BaseModel]]] = {1: SourceFile, 3: EventEntry, 4: Changes}
 """By the depth of their fields."""
 
 
@@ -154,7 +183,12 @@ def read_source_file(text: str, file: str) -> tuple[SourceFile | None, list[Cont
     errors = [
         yaml.error(("events", index, *path), problem)
         for index, entry in enumerate(source.events)
-        for path, problem in (*_wrong_fields(entry), *_wrong_conversions(entry), *_missing_fields(entry))
+        for path, problem in (
+            *_wrong_fields(entry),
+            *_wrong_conversions(entry),
+            *_missing_fields(entry),
+            *_wrong_rows(entry),
+        )
     ]
     return (None if errors else source), errors
 
@@ -197,13 +231,13 @@ def _wrong_fields(entry: EventEntry) -> Iterator[FieldProblem]:
     known = EVENT_FIELDS[entry.kind]
     for block, names in (("set", entry.set), ("fields", entry.fields)):
         for name in names:
-            if name in known or name.startswith(ATTRIBUTE) or entry.kind == "outcome":
+            if name in known or name.startswith(NESTED[entry.kind]) or entry.kind == "outcome":
                 continue
             alike = get_close_matches(name, known, n=1)
             fix = f"did you mean {alike[0]}?" if alike else f"write {ATTRIBUTE}{name}, or move it to an outcome"
             yield (block, name), f"is not a field of {entry.kind}s; {fix}"
 
-    for name in ("eventId", "timestamp", "attributes"):
+    for name in ("eventId", "timestamp", "attributes", *({"settings"} & known)):
         if name in entry.set:
             yield ("set", name), "cannot be a constant; move it to fields, with a path"
 
@@ -216,6 +250,8 @@ def _wrong_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
             yield ("fields", name, "otherwise"), "is only for map; a default for absent values goes into set"
         if origin.zone is not None and name != "timestamp":
             yield ("fields", name, "zone"), "is only for timestamp; remove it"
+        if origin.scale is not None and (origin.map is not None or name == "timestamp"):
+            yield ("fields", name, "scale"), "is not for map or timestamp; remove it"
         if origin.times is not None and (origin.map is not None or name == "timestamp"):
             yield ("fields", name, "times"), "is not for map or timestamp, whose unit is detected; remove it"
 
@@ -230,3 +266,17 @@ def _missing_fields(entry: EventEntry) -> Iterator[FieldProblem]:
         required.add("flagKey")
     for name in sorted(required - given):
         yield (), f"has no {name}; add it to fields with its path, or to set as a constant"
+
+
+def _wrong_rows(entry: EventEntry) -> Iterator[FieldProblem]:
+    for outer, inner in pairwise(entry.lists):
+        if not inner.startswith(outer):
+            yield (), f"reads two lists, {outer} and {inner}; write one entry for each"
+    if entry.changes is None:
+        return
+    if entry.kind != "outcome" or "variation" in entry.set.keys() | entry.fields.keys():
+        yield ("changes",), "is only for outcomes without a flag; remove it, or the flag and the variation"
+    if "eventId" not in entry.fields:
+        yield ("changes",), "needs eventId; add it to fields, with the path of the row's primary key"
+    if "event" in entry.fields:
+        yield ("fields", "event"), "must be the same for all versions of a row; move it to set"

@@ -8,20 +8,26 @@ from typing import Final
 import msgspec
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.errors import KafkaError
+from contracts.errors import KafkaError, NotPermitted
 from contracts.figures import duration
 from contracts.flags import Metric
 from contracts.records import TopicOffsets
+from contracts.source_files import check_sources
+from operations.relay.sources import source_texts
 from operations.status import partition_states
+from pipeline.clock import Clock
+from pipeline.read.relay_progress import read_relay_progress
 from pipeline.read.topic_checks import Topic
-from pipeline.read.topics import topic_offsets
+from pipeline.read.topics import await_brokers, topic_offsets
 from pipeline.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.exports import exported_to
+from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
 
 _PATIENCE_S: Final = 60.0  # without a new checkpoint; partitions may just go to another worker
+_RELAY_PATIENCE_S: Final = 15.0  # without progress; a relay commits every two seconds
 _PAUSE_S: Final = 0.5
 
 
@@ -38,6 +44,7 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
     `progress` is called with the number of partitions that are read, and of all.
     """
     try:
+        relay_trouble = _await_relays(settings)
         ends = topic_offsets(settings)
     except KafkaError as error:
         return f"{error}, and run this again: workers may still read records of the units"
@@ -56,11 +63,41 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
         unread = unread_partitions(manifests, ends)
         progress(partitions - len(unread), partitions)
         if not unread:
-            return ""
+            return relay_trouble
         if time.monotonic() - changed_at >= patience_s:
             where = f"partition{'s' * (len(unread) > 1)} {', '.join(map(str, unread))}"
             return f"no worker reads {where}, which may have more of the units: start one, then run this again"
         time.sleep(_PAUSE_S)
+
+
+def source_topics(settings: Settings) -> list[str]:
+    """Return the topics that relays have read, and those of the source files here."""
+    definitions, _ = check_sources(source_texts(settings), settings.topics)
+    topics = {topic for definition in definitions.values() for topic in definition.topics}
+    topics.update((read_relay_losses(open_storage(settings.lake)) or RelayLosses()).sources)
+    return sorted(topics)
+
+
+def _await_relays(settings: Settings) -> str:
+    """Wait until relays have published what their sources have now. Return why they have not, or an empty text."""
+    began = Clock().now()
+    admin = await_brokers(settings.librdkafka())
+    behind: dict[str, int] = {}
+    changed_at = time.monotonic()
+    while time.monotonic() - changed_at < _RELAY_PATIENCE_S:
+        try:
+            relayed = read_relay_progress(admin, settings, Clock().now())
+        except NotPermitted as error:
+            return f"{error}, and run this again: a relay may still read records of the units"
+        sources = relayed.sources if relayed else ()
+        marks = {source.topic: source.through for source in sources if source.through < began}
+        if not marks:
+            return ""
+        if marks != behind:
+            behind = marks
+            changed_at = time.monotonic()
+        time.sleep(_PAUSE_S)
+    return f"no relay reads {', '.join(behind)}, which may have more of the units: start one, then run this again"
 
 
 def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOffsets]) -> list[int]:
@@ -85,6 +122,9 @@ def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mappin
             remedy = f"they expire after {duration(1_000 * max(filter(None, kept), default=0))}"
         yield Copies(f"{what} in {', '.join(names)}", f"{remedy}; {until_then}")
     storage = open_storage(settings.lake)
+    if sources := source_topics(settings):
+        remedy = "ask their owners to delete them; until then, a relay into a new lake reads them"
+        yield Copies(f"records in the source topics {', '.join(sources)}", remedy)
     for place in exported_to(storage):
         yield Copies(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
     if any("/_delta_log/" in name for name in storage.list("tables")):

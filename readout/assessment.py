@@ -20,7 +20,7 @@ from readout.observed import MetricSeen, Observed, Pair, Trial, ordered
 from readout.result import MetricRow, Needed, SegmentRow, Trend, TrendPoint, Verdict
 from readout.rows import metric_row, segment_row
 from readout.statistics import Budget, Level
-from readout.thresholds import DAY_TOLERANCE, SOURCE_DELAY
+from readout.thresholds import DAY_TOLERANCE, SOURCE_DELAY, UNRELAYED_SHARE
 from readout.verdicts import Circumstances, Judgement, judge
 from sinks.population.cohort import Both
 
@@ -197,6 +197,12 @@ class Assessment:
                     points.append(TrendPoint(to_second(point.at), sum(each.units for each in point.pair), *figures))
             yield Trend(metric.name, self.names.candidate, points)
 
+    def unrelayed(self, metric: Metric | Ratio) -> int:
+        """Return how many of a metric's records the relay lost; 0 if they are too few to matter."""
+        lost = max(self.observed.losses.unrelayed_readings.get(part.name, 0) for part in metric.parts)
+        read = sum(sample.read for sample in self.trial.metrics[metric.name].overall)
+        return lost if lost > UNRELAYED_SHARE * read else 0
+
     def standard(self, metric: Metric | Ratio) -> Standard:
         """Return what a metric must meet in the sequential test."""
         return Standard(
@@ -210,7 +216,7 @@ class Assessment:
         first, last = self.observed.first, self.observed.last
         circumstances = replace(
             self.circumstances_of_parts,
-            has_unequal_refusals=self.has_unequal_refusals,
+            has_unequal_refusals=self.has_unequal_refusals or self.unrelayed(metric) > 0,
             has_waited=first is not None and last is not None and last - first > SOURCE_DELAY,
         )
 

@@ -19,6 +19,7 @@ from readout.observed import FAILURE_RATE, FALLBACK_RATE, INCIDENTS, Losses, Obs
 from readout.observing import records, timeline
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
+from readout.observing.relay import with_relay_losses
 from readout.observing.segments import choose_attributes, choose_names
 from readout.observing.trials import TrialReader, entry_span, units_per_day
 from readout.result import TraceRow
@@ -36,6 +37,7 @@ from sinks.population.traces import worst_traces
 from sinks.population.traffic import ALWAYS, Span
 from sinks.query.session import configure_for_entries
 from sinks.query.snapshot import longest_window_of
+from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import location_of, open_storage
 from sinks.views import reading
 from sinks.warehouse.views import add_tables
@@ -50,6 +52,7 @@ class Context:
     reviews: Mapping[str, Review] = field(default_factory=dict)
     releases: Sequence[Release] = ()
     imported: ImportFindings | None = None
+    relay: RelayLosses | None = None
 
 
 def observe(  # noqa: PLR0913 - options
@@ -113,7 +116,11 @@ def _read_context(lake: str | Path, flag_key: str) -> Context:
     storage = open_storage(str(lake))
     store = SignalStore(storage)
     return Context(
-        store.all(flag_key), store.reviews(flag_key), releases_of(storage, flag_key), import_findings(storage, flag_key)
+        store.all(flag_key),
+        store.reviews(flag_key),
+        releases_of(storage, flag_key),
+        import_findings(storage, flag_key),
+        read_relay_losses(storage),
     )
 
 
@@ -149,6 +156,8 @@ def _observe(
     progress("Comparing variations", None)
     entered = entry_span([*groups.values()])
     losses, gaps = records.read_losses(population, entered)
+    if context.relay and entered:
+        losses = with_relay_losses(losses, context.relay, population, entered)
     observed = replace(
         observed,
         units={name: len(group) for name, group in groups.items()},
@@ -159,6 +168,8 @@ def _observe(
         return replace(observed, notes=[*records.whereabouts(population)])
 
     planned_end = find_planned_end(history, context.releases, entered.since) if observed.phase == "ab" else None
+    if context.imported and context.imported.single_look:
+        planned_end = entered.until
     final_at = planned_end if planned_end and planned_end <= now_us else None
     # Traffic may go on without new units, once all accounts have entered.
     last_call = min(int(history.traffic.last.max()) + 1, history.during([observed.phase])[-1].until)

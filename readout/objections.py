@@ -100,6 +100,11 @@ CAUSES: Final[Mapping[str, Wording]] = {
         "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."
     ),
     "many_skips": Wording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again."),
+    "unrelayed": Wording(
+        "refused",
+        "The relay lost or could not read {counts}.",
+        "Find the cause with evidence relay --try 1000, fix it, and run evidence relay --retry --since DURATION.",
+    ),
     "gap": Wording("gap", "Records of {share:share} of the time were lost: see the view gaps."),
     "unused_column": Wording("import", "{text}"),
     # Evidence, of values that all variations lack

@@ -266,6 +266,12 @@ class Losses:
     """Refused records that name no variation."""
     unexposed: Mapping[str, int] = field(default_factory=dict)
     """By variation: the units that have outcomes before any exposure. These are outside the test, and not lost."""
+    unrelayed: int = 0
+    """Records that the relay lost, or of which it could not read a metric's value."""
+    unrelayed_exposures: int = 0
+    """How many of those may be exposures."""
+    unrelayed_readings: Mapping[str, int] = field(default_factory=dict)
+    """By metric: how many of those it may lack."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

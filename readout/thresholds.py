@@ -49,6 +49,9 @@ COMPLETE_SHARE: Final = 0.98
 REFUSAL_GAP: Final = 0.01
 """Refused records per unit by which variations may differ. The refused ones may be the bad outcomes."""
 
+UNRELAYED_SHARE: Final = 0.01
+"""Records that the relay may lose per unit with a reading. It is low, since they may all be of one variation."""
+
 LOST_SHARE: Final = 0.1
 """Refused records per unit, or the share of the test's time in gaps, that all variations alike may lose."""
 

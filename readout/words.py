@@ -99,7 +99,7 @@ def summary(readout: Readout) -> str:
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
-        return " ".join([*reasons(readout), *_too_late(readout)])
+        return " ".join([*reasons(readout), *_too_late(readout), *_offer_single_look(readout)])
     fired = "A rollback rule has fired. " if any(each.recent for each in readout.signals) else ""
     return fired + (readout.missing or "")
 
@@ -135,6 +135,12 @@ def action(readout: Readout) -> str | None:
     return scoped or readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"
 
 
+def _offer_single_look(readout: Readout) -> list[str]:
+    if readout.imported and not readout.imported.single_look and readout.next_step == "keep_control":
+        return ["If the test is over, and was not stopped for its figures, import all its files with --single-look."]
+    return []
+
+
 def is_guessed(readout: Readout) -> bool:
     """Return whether the figures rest on what an import has guessed, so that nothing is called better or worse."""
     return readout.imported is not None and bool(readout.imported.open_questions)
@@ -163,7 +169,9 @@ def advice(readout: Readout) -> tuple[str, list[Advice]]:
         Advice(name, "runner_up" if name in runners_up else step or no_step, " ".join(of_variation(readout, name)))
         for name, step in readout.next_steps.items()
     ]
-    return " ".join([*of_test(readout), *_too_late(readout)]), rows if any(each.why for each in rows) else []
+    return " ".join([*of_test(readout), *_too_late(readout), *_offer_single_look(readout)]), rows if any(
+        each.why for each in rows
+    ) else []
 
 
 def _too_late(readout: FullReadout) -> list[str]:

@@ -19,11 +19,13 @@ class ImportFindings(msgspec.Struct, frozen=True):
     unused_columns: Sequence[str] = ()
     """Columns that differ between the variations, and that nothing reads. No variation is expanded."""
     commands: Sequence[str] = ()
-    """Each settles all of them; there are several if they differ in the answer."""
+    """Each gives one answer to the first of them."""
+    single_look: bool = False
+    """Whether the test gets a final analysis. After an import of further rows, the look is no single one."""
 
 
 class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One import. It holds no unit IDs."""
+    """One import. Its findings and options may quote a unit ID."""
 
     flags: Sequence[str]
     files: Mapping[str, str]
@@ -63,4 +65,5 @@ def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
         [*dict.fromkeys(text for part in parts for text in part.open_questions)],
         [*dict.fromkeys(text for part in parts for text in part.unused_columns)],
         [*dict.fromkeys(text for part in parts for text in part.commands)],
+        [part.single_look for part in parts] == [True],
     )

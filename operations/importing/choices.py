@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, NamedTuple, Self, cast, get_args
 
+from contracts.conditions import Condition
 from contracts.errors import SettingsError
 from contracts.flag_files import Goal
 from sinks.files.cells import DateOrder
@@ -14,6 +15,7 @@ PerUnit = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
 """How several values of one unit become one."""
 
 _MOST_COMMANDS: Final = 4
+_WORDS: Final = {"true": True, "false": False, "null": None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,14 +64,25 @@ class Choices:
     attributes: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
     where: tuple[tuple[str, str], ...] = ()
-    """Columns and values. A row must have one of the values of each of these columns."""
+    """Columns and values. A row must have one of the values of each column, or none if `!` follows its name."""
     dates: DateOrder | None = None
     source: str | None = None
     """A source file that maps the rows to events, in place of all that concerns columns."""
+    single_look: bool = False
+    """Whether the test is over, and its end did not depend on its figures."""
+
+    def conditions(self) -> list[Condition]:
+        values: dict[str, list[object]] = {}
+        for column, text in self.where:
+            values.setdefault(column, []).append(_WORDS.get(text, text))
+        return [
+            Condition.of(column.removesuffix("!"), {"not": listed} if column.endswith("!") else listed)
+            for column, listed in values.items()
+        ]
 
     def titles(self) -> list[str]:
         """Return the columns that a table must have."""
-        named = [*self.columns.values(), *self.attributes, *(column for column, _ in self.where)]
+        named = [*self.columns.values(), *self.attributes, *(condition.field for condition in self.conditions())]
         return named + [metric.column for metric in self.metrics]
 
     def arguments(self) -> Iterator[str]:
@@ -84,6 +97,8 @@ class Choices:
                 yield from (f"--{name}", value)
         if self.rows_are_units:
             yield "--rows-are-units"
+        if self.single_look:
+            yield "--single-look"
 
     def answered(self, answer: "Answer") -> Self:
         """Return the options with an answer. Naming one metric leaves out all others, so `answer` brings those too."""
@@ -125,19 +140,25 @@ class Question(NamedTuple):
     answers: Sequence[Answer]
     severity: Literal["unused", "open", "unfit"] = "open"
     """`unused` holds back "Expand", and `open` any recommendation. With `unfit`, even figures would mislead."""
+    takes_several: bool = False
+    """Whether several answers may hold. Its text then says how to give them."""
 
     def __str__(self) -> str:
+        if self.takes_several:
+            return self.text
         return f"{self.text} Answer with {' or '.join(map(str, self.answers))}." if self.answers else self.text
 
 
 def settling_choices(choices: Choices, questions: Sequence[Question]) -> list[Choices]:
-    """Return options that settle all questions: for a single one, those of each answer; otherwise the first answers."""
-    questions = [question for question in questions if question.answers]
-    if len(questions) == 1:
-        return [choices.answered(answer) for answer in questions[0].answers[:_MOST_COMMANDS]]
-    for question in questions:
-        choices = choices.answered(question.answers[0])
-    return [choices] if questions else []
+    """Return the options for each answer to the first question. To answer further ones would be a guess."""
+    answers = next((question.answers for question in questions if question.answers), ())
+    return [choices.answered(answer) for answer in answers[:_MOST_COMMANDS]]
+
+
+def combine(answers: Sequence[Answer]) -> Answer:
+    """Return one answer for several that each name a metric."""
+    named = tuple(metric for answer in answers for metric in answer.change.metrics)
+    return Answer(Choices(metrics=named), [*named, *answers[0].assumed_metrics])
 
 
 def parse_condition(text: str) -> tuple[str, str]:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from contracts.conditions import Condition
 from contracts.errors import UnreadableTable
 from contracts.events import Outcome
 from contracts.flag_files import Goal
@@ -15,6 +16,7 @@ from operations.importing.names import own_name, snake_case
 from sinks.files.cells import ID, NUMBER, TIME, Meaning, time_in_order
 from sinks.files.sheets import Column, Reading, Sheet
 from sinks.files.text import cite
+from sinks.query.conditions import is_among
 from sinks.query.sql_text import literal
 
 MOST_VARIATIONS: Final = 20
@@ -68,9 +70,9 @@ class TableLayout:
 
 def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variations: Collection[str]) -> TableLayout:
     """Interpret a table. An existing flag file gives `fields`, which must be numbers, and `variations`."""
-    sheet = _filtered(sheet, choices.where)
+    sheet = _filtered(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
-    ignored.update(sheet.column(title) for title, _ in choices.where)
+    ignored.update(sheet.column(condition.field) for condition in choices.conditions())
     reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
     columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
@@ -89,6 +91,8 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
                 questions.append(Question(f"Is {cite(candidates[0].title)} the variation that was assigned?", answers))
         else:
             candidates = [*_role_columns(sheet, free(role), role)]
+        if role == "time":
+            questions += _time_question(candidates)
         if candidates:
             columns[role] = sheet.column(candidates[0].title)
 
@@ -102,13 +106,18 @@ def frequent_values(sheet: Sheet, column: Column, most: int) -> list[str]:
     return [value for (value,) in sheet.select(f"{column.text} AS value", clauses)]
 
 
-def _filtered(sheet: Sheet, conditions: Iterable[tuple[str, str]]) -> Sheet:
-    values: dict[str, list[str]] = {}
-    for title, value in conditions:
-        values.setdefault(sheet.column(title).text, []).append(literal(value))
-    if not values:
+def _time_question(candidates: Sequence[Column]) -> Iterator[Question]:
+    """Ask which of several times is that of the test, unless only the first one's name says so."""
+    distinct = [*dict.fromkeys(candidates)]
+    if len(distinct) > 1 and _named(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
+        answers = [Answer(Choices({"time": column.title})) for column in distinct]
+        yield Question("Which column says when a row happened in the test?", answers)
+
+
+def _filtered(sheet: Sheet, conditions: Sequence[Condition]) -> Sheet:
+    if not conditions:
         return sheet
-    is_wanted = " AND ".join(f"{cell} IN ({', '.join(listed)})" for cell, listed in values.items())
+    is_wanted = " AND ".join(f"({is_among(sheet.column(condition.field).text, condition)})" for condition in conditions)
     return replace(sheet, rows=f"(FROM {sheet.rows} WHERE {is_wanted})")
 
 

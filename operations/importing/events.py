@@ -15,11 +15,14 @@ import msgspec
 from pydantic import ValidationError
 
 from contracts.columns import Kind
+from contracts.conversions import as_text
 from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.flags import ContractBook
-from contracts.mapping import SourceMapping, as_text
+from contracts.mapping import SourceMapping, mark_unreadable
 from contracts.record_paths import Fields
 from contracts.source_files import EVENT_FIELDS
+from contracts.times import EARLIEST, to_datetime
+from contracts.versions import DELETED, RESERVED, SEQUENCE
 from contracts.wire_forms import standardized
 from operations.importing.spool import SkippedRow, Spool, Spooled
 from operations.importing.starter import FieldProfile, Profile
@@ -81,11 +84,17 @@ class EventReader:
     def _mapped(
         self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str
     ) -> Iterator[Spooled | None]:
+        latest = to_datetime(EARLIEST)
         for line, record in records:
-            events, problem = mapping.apply(record, f"{prefix}/{line}", 0)
+            events, problem, _ = mapping.apply(record, f"{prefix}/{line}", 0, line)
             if problem:
                 self._skip(SkippedRow(BadRow(file, line, problem)), None)
-            for kind, fields in events:
+            for event in events:
+                mark_unreadable(event)
+                kind, fields = event.kind, event.fields
+                if DELETED in fields:  # its time does not matter, and often is not known
+                    fields["timestamp"] = latest
+                latest = max(latest, fields["timestamp"])
                 if not fields["timestamp"].timestamp():  # a file's rows have no time of their own
                     del fields["timestamp"]
                 value = msgspec.json.encode(fields)
@@ -105,10 +114,13 @@ class EventReader:
             profile.variations[event.variation] += 1
         elif type(event) is Outcome:
             for name, number in event.metrics.items():
-                profile.fields.setdefault((event.event, name), FieldProfile()).is_binary &= number in {0, 1}
+                if not name.startswith(RESERVED):
+                    profile.fields.setdefault((event.event, name), FieldProfile()).is_binary &= number in {0, 1}
 
         flag = event.flag_key or self._flag_of.get(event.experiment_key or "")
         identity = event.event_id or f"{zlib.crc32(value)}@{event.timestamp}"
+        if SEQUENCE in fields:
+            identity += f"@{fields[SEQUENCE]}"
         return Spooled(file, line, kind, flag, event.event, event.unit_id, event.timestamp, identity, value)
 
 

@@ -49,7 +49,10 @@ class FlagChoice:
             if record.flags and choices_of(record).where == choices.where:
                 return record.flags[-1]
         name = Path(sheets[0].name).name.partition(".")[0]
-        own_key = snake_case(" ".join([name, *(value for _, value in choices.where)])) or "imported"
+        own_key = (
+            snake_case(" ".join([name, *("not " * column.endswith("!") + value for column, value in choices.where)]))
+            or "imported"
+        )
         if own_key in self.book.flags:
             return own_key
 

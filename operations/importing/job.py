@@ -96,6 +96,8 @@ class Import:
         self._is_rebuild = is_rebuild
         if request.replaces and not request.local:
             raise SettingsError("--replace needs --local: events in Kafka cannot be taken back; name a new --flag")
+        if request.choices.single_look and not request.local:
+            raise SettingsError("--single-look needs --local: a test in Kafka may gain units; add it")
         if request.local:
             replacing.finish_replacement(settings.lake)
 
@@ -137,12 +139,20 @@ class Import:
 
     def _inherit_options(self) -> None:
         """Without options, read files as before."""
+        given = self._request.choices
         record = self._history.last_time(self._request.flag_key)
-        if record is None or self._request.choices != Choices() or self._request.replaces or self._is_rebuild:
+        if (
+            record is None
+            or replace(given, single_look=False) != Choices()
+            or self._request.replaces
+            or self._is_rebuild
+        ):
             return
         if options := shlex.join(choices_of(record).arguments()):
             self._dialogue.note(f"With the options of last time: {options}")
-        self._request = replace(_request_of(record), paths=self._request.paths)
+        choices = choices_of(record)
+        choices = replace(choices, single_look=choices.single_look or given.single_look)
+        self._request = replace(_request_of(record), paths=self._request.paths, choices=choices)
 
     def _settle(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
         """Ask what is open, for as long as there are answers. Raises an error if the rest forbids the import."""
@@ -155,11 +165,12 @@ class Import:
         settling = settling_choices(self._request.choices, questions)
         texts = [*map(str, questions)]
         if len(texts) > 1:
-            texts[-1] += " The command below takes the first answer to each question; change those that are wrong."
+            texts[-1] += " Each command below gives one answer to the first question; add your answers to the others."
         self._result.findings = findings = ImportFindings(
             [text for text, question in zip(texts, questions, strict=True) if question.severity != "unused"],
             [text for text, question in zip(texts, questions, strict=True) if question.severity == "unused"],
             [replace(self._request, choices=choices).command() for choices in settling],
+            self._request.choices.single_look,
         )
         is_unfit = any(question.severity == "unfit" for question in questions)
         if is_unfit or (questions and not self._request.local):

@@ -20,7 +20,7 @@ CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
     ),
     "variation": ("(variation|variant)(_name|_id|_key)?", "arm|treatment|(ab|test|experiment)_group"),
     "time": (
-        "(event_)?time_?stamp|(event_|date_?|start_)?time|ts|at",
+        "(event_)?time_?stamp|(event_|date_?|start_)?time|ts|at|(exposed|exposure|assigned|assignment)_(at|time|timestamp|date)",
         "\\w+_(at|time|timestamp)|created",
         "(\\w+_)?date|day|hour|week",
     ),

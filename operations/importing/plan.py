@@ -24,6 +24,7 @@ from sinks.files.text import cite
 if TYPE_CHECKING:
     from contracts.flag_files import Goal
 
+_MOST_UNUSED: Final = 2  # columns that get a question each
 _NEEDED: Final = ("unit", "variation", "time")
 _NAMES_A_VARIATION: Final = re.compile(
     "|".join([*names.CERTAIN_ROLES["variation"], *names.MAYBE_VARIATION, names.EXPERIMENT.pattern])
@@ -128,6 +129,7 @@ def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricCh
     """Yield the unused columns that differ. `metrics` are those of a starter; None for a file of the user."""
     numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
     differences = Differences(shape.rows)
+    questions = {}
     for column in table.unused if shape.arms > 1 else ():
         if _NAMES_A_VARIATION.fullmatch(names.own_name(column.title)) and shape.is_per_arm(column):
             continue
@@ -141,7 +143,19 @@ def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricCh
         else:
             uses = _uses(table.layout, column, is_number=column in numbers)
             answers += [Answer(Choices(metrics=(metric,)), metrics) for metric in uses]
-        yield Question(text, answers, "unused")
+        questions[column.title] = Question(text, answers, "unused")
+
+    if len(questions) <= _MOST_UNUSED:
+        yield from questions.values()
+        return
+    titles = ", ".join(map(cite, questions))
+    text = f"The columns {titles} are not used, but differ between the variations."
+    answers = [Answer(Choices(ignored=tuple(questions)))]
+    if metrics is None:
+        text += f" To use one, add a metric to {table.contract.file}."
+    elif outcomes := tuple(MetricChoice(column.title) for column in numbers if column.title in questions):
+        answers.append(Answer(Choices(metrics=outcomes), metrics))
+    yield Question(text, answers, "unused")
 
 
 def _uses(layout: TableLayout, column: Column, *, is_number: bool) -> list[MetricChoice]:

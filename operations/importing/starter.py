@@ -16,7 +16,7 @@ from contracts.errors import SettingsError
 from contracts.figures import duration
 from contracts.flag_files import Goal
 from contracts.flags import Contract, load_contract
-from contracts.limits import QUOTED_LENGTH
+from contracts.limits import MESSAGE_LENGTH, QUOTED_LENGTH
 from contracts.lookalikes import hidden_in_name
 from contracts.text import safe, shortened
 from operations.importing.choices import Answer, Choices, MetricChoice, PerUnit, Question
@@ -26,6 +26,7 @@ from sinks.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
 _HEADER: Final = "# Written by `evidence import` ({}), which may write it again until you edit it."
+_MOST_QUESTIONS: Final = 3  # about columns that may be no outcomes
 _OPEN: Final = "# Open, and only guessed below: "
 
 
@@ -120,12 +121,15 @@ def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path)
     metrics = _choose_metrics(profile, choices)
     options = [metric.choice for metric in metrics]
     questions = [*_metric_questions(metrics, options)]
+    if not choices.metrics and len(questions) > _MOST_QUESTIONS:
+        questions = [_outcome_question(metrics)]
     control = _chosen_control(choices.control, variations) or control_of(variations)
     if control is None:
         by_size = sorted(variations, key=lambda name: -profile.variations[name])
         control = by_size[0]
         questions.insert(
-            0, Question("Which variation is the control?", [Answer(Choices(control=name)) for name in by_size])
+            sum(question.takes_several for question in questions),
+            Question("Which variation is the control?", [Answer(Choices(control=name)) for name in by_size]),
         )
 
     experiment: dict[str, Any] = {"key": profile.experiment_key or f"{flag_key}_test", "control": control}
@@ -216,6 +220,16 @@ def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
     if not metrics:
         raise SettingsError("the data has no numbers to compare; name a column with --metric COLUMN=VALUE:GOAL")
     return metrics
+
+
+def _outcome_question(metrics: Sequence[_Metric]) -> Question:
+    """Ask which columns to compare. Those whose names settle everything, such as a cost, stay as guardrails."""
+    settled = [metric.choice for metric in metrics if metric.goal and metric.aggregate]
+    likely = sorted(metrics, key=lambda metric: not (metric.goal or metric.may_differ))
+    answers = [Answer(Choices(metrics=(metric.choice,)), [metric.choice, *settled]) for metric in likely]
+    columns = shortened(", ".join(cite(metric.name) for metric in likely), MESSAGE_LENGTH)
+    text = f"Which columns are outcomes: {columns}? Answer with --metric COLUMN for each, the primary one first."
+    return Question(text, answers, takes_several=True)
 
 
 def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice]) -> Iterator[Question]:

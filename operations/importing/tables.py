@@ -67,7 +67,11 @@ class TableImport:
     @cached_property
     def attribute_columns(self) -> dict[str, Column]:
         units = filter(None, (metric.unit for metric in self.contract.all_metrics))
-        names = {snake_case(name): name for name in (*self.attributes, *units, *(self.contract.attributes or ()))}
+        conditions = (condition.field for metric in outcome_metrics(self.contract) for condition in metric.where)
+        names = {
+            snake_case(name): name
+            for name in (*self.attributes, *units, *conditions, *(self.contract.attributes or ()))
+        }
         return {
             names[snake_case(column.title)]: column
             for column in self.layout.sheet.columns
@@ -111,7 +115,8 @@ class TableImport:
         if self.is_exposed:
             spool.add_query(self._events(self._exposure(), "true"))
         for event, fields in self._outcome_fields().items():
-            spool.add_query(self._events(self._entry("outcome", event, fields), self._happened(event, fields)))
+            entry = self._entry("outcome", event, fields | self._condition_fields(event))
+            spool.add_query(self._events(entry, self._happened(event, fields)))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
 
     @property
@@ -227,6 +232,12 @@ class TableImport:
             if name not in self.read_numbers:
                 events.setdefault(OUTCOME, {})[name] = cell
         return events
+
+    def _condition_fields(self, event: str) -> dict[str, str]:
+        """Return the columns that the conditions of an outcome's metrics read, as its attributes."""
+        metrics = [metric for metric in outcome_metrics(self.contract) if metric.event == event]
+        named = {condition.field for metric in metrics for condition in metric.where}
+        return {f"{ATTRIBUTE}{name}": f"a{place}" for place, name in enumerate(self.attribute_columns) if name in named}
 
     def _happened(self, event: str, fields: Mapping[str, str]) -> str:
         """Return which rows have an outcome. Where a metric counts the event itself, 0 means that there was none."""

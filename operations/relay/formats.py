@@ -2,30 +2,26 @@
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from confluent_kafka import Message
 
-from contracts.errors import EvidenceError, SettingsError
-from contracts.record_paths import Fields
+from contracts.errors import SettingsError
+from contracts.record_paths import Fields, elements_of
 from contracts.records import unframed
 from contracts.source_files import Format
+from operations.relay.connect import with_logical_types
+from operations.relay.framing import Unreadable, framed, refuse_other_framings, split_frame
 from pipeline.settings import Settings
 from sinks.extras import remedy
 
 if TYPE_CHECKING:
     from operations.relay.registry import Registry
 
-SCHEMA_HEADER: Final = "__value_schema_id"
-"""Has the schema's ID if the value does not begin with it."""
-
 _decode_json: Final = msgspec.json.Decoder().decode
-
-
-class Unreadable(EvidenceError):
-    """A record cannot be decoded. The message never quotes it."""
 
 
 class Formats:
@@ -45,15 +41,32 @@ class Formats:
 
     def detect(self, message: Message) -> Format:
         """Return the format of a record. Raises SettingsError if only a registry can tell, and there is none."""
-        value = message.value() or b""
-        if SCHEMA_HEADER not in dict(message.headers() or ()) and unframed(value) is None:
+        if unframed(framed(message, "value")) is None:
             return "json"
         try:
             decode_json(message)
         except Unreadable:
+            split_frame(message, "value")
             self.decoder("avro", f"the topic {message.topic()}")
             return self._registry.format_of(message)
         return "json"
+
+    def key_of(self, message: Message) -> object:
+        """Return a record's key as text or decoded; None if it is unreadable. Raises RegistryUnavailable."""
+        key = framed(message, "key")
+        payload = unframed(key)
+        with suppress(Unreadable):
+            if payload is not None and self._settings.schema_registry_url is not None:
+                name = self._registry.format_of(message, "key")
+                if name != "json":
+                    return self._registry.decode(name, message, "key")
+        if payload is not None:
+            return printable(payload) if payload.startswith(b"{") else None
+        text = printable(key)
+        if text and text.startswith('"'):
+            with suppress(ValueError):
+                return _decode_json(text)
+        return text
 
     @cached_property
     def _registry(self) -> "Registry":
@@ -72,8 +85,21 @@ def decode_json(message: Message) -> list[Fields]:
     try:
         content = _decode_json(value)
     except (ValueError, RecursionError):
-        content = _decode_leniently(value)
-    return [content] if type(content) is dict else _objects(content)
+        try:
+            content = _decode_leniently(value)
+        except Unreadable:
+            refuse_other_framings(message)
+            raise
+    return [with_logical_types(content)] if type(content) is dict else _objects(content)
+
+
+def printable(data: Any) -> str | None:  # noqa: ANN401 - the client is untyped
+    """Return bytes as text, or None if they are binary: a damaged key must not become a unit."""
+    try:
+        text: str | None = data.decode() if data else None
+    except UnicodeDecodeError:
+        return None
+    return text if text and text.isprintable() else None
 
 
 def _decode_leniently(value: bytes) -> object:
@@ -92,7 +118,8 @@ def _decode_leniently(value: bytes) -> object:
 
 
 def _objects(content: Any) -> list[Fields]:  # noqa: ANN401 - whatever a record holds
-    objects = content if isinstance(content, list) else [content]
+    # An outbox has its payload as JSON text.
+    objects: list[Any] = [None] if content is None else elements_of(content)
     if not all(hasattr(element, "keys") for element in objects):
         raise Unreadable("the value is neither an object nor an array of objects")
     return objects

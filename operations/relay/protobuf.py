@@ -4,9 +4,9 @@ Only the fields that a path names are converted. A field without presence has it
 """
 
 import base64
+import re
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC
-from decimal import Decimal
 from functools import cache
 from typing import Any, Final
 
@@ -15,7 +15,9 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 
-from operations.relay.formats import Unreadable
+from contracts.conversions import unscaled_decimal
+from contracts.record_paths import IS_UNSET, TYPE
+from operations.relay.framing import Unreadable
 
 _ROOT: Final = "evidence-source.proto"
 
@@ -24,9 +26,7 @@ _WELL_KNOWN: Final[Mapping[str, Callable[[Any], object]]] = {
     "google.protobuf.Duration": lambda message: message.seconds + message.nanos / 1e9,
     "google.protobuf.Struct": json_format.MessageToDict,
     "google.protobuf.Value": json_format.MessageToDict,
-    "confluent.type.Decimal": lambda message: Decimal(int.from_bytes(message.value, signed=True)).scaleb(
-        -message.scale
-    ),
+    "confluent.type.Decimal": lambda message: unscaled_decimal(message.value, message.scale),
 }
 
 
@@ -37,6 +37,10 @@ class MessageFields(Mapping[str, Any]):
         self._message = message
 
     def __getitem__(self, name: str) -> object:
+        if name == TYPE:
+            return self._message.DESCRIPTOR.name
+        if name.endswith(IS_UNSET):
+            return all(field.name + IS_UNSET != name for field, _ in self._message.ListFields())
         field = self._message.DESCRIPTOR.fields_by_name[name]
         if field.has_presence and not self._message.HasField(name):
             return None
@@ -48,10 +52,10 @@ class MessageFields(Mapping[str, Any]):
         return [_converted(field, element) for element in value]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._message.DESCRIPTOR.fields_by_name)
+        return iter([*self._message.DESCRIPTOR.fields_by_name, TYPE])
 
     def __len__(self) -> int:
-        return len(self._message.DESCRIPTOR.fields)
+        return len(self._message.DESCRIPTOR.fields) + 1
 
 
 def protobuf_reader(schema: str, imports: Mapping[str, str]) -> Callable[[bytes], MessageFields]:
@@ -84,7 +88,31 @@ def _descriptor(name: str, text: str) -> Any:  # noqa: ANN401 - a generated clas
     except (ValueError, DecodeError):
         raise Unreadable("the registry ignores format=serialized for Protobuf schemas; upgrade it") from None
     file.name = name
+    for message in file.message_type:
+        _repair(message)
     return file
+
+
+def _repair(message: Any) -> None:  # noqa: ANN401 - a generated class
+    """Add what Karapace leaves out of a descriptor: the oneof of each optional field, and the entry of each map."""
+    for nested in message.nested_type:
+        _repair(nested)
+    for field in message.field:
+        if field.proto3_optional and not field.HasField("oneof_index"):
+            field.oneof_index = len(message.oneof_decl)
+            message.oneof_decl.add(name=f"_{field.name}")
+        if types := re.fullmatch(r"map<\s*(\w+)\s*,\s*([\w.]+)\s*>", field.type_name):
+            entry = message.nested_type.add(name=f"{field.name.title().replace('_', '')}Entry")
+            entry.options.map_entry = True
+            for number, name in enumerate(("key", "value"), 1):
+                part = entry.field.add(name=name, number=number, label=field.LABEL_OPTIONAL)
+                if types[number].islower() and hasattr(field, scalar := f"TYPE_{types[number].upper()}"):
+                    part.type = getattr(field, scalar)
+                else:
+                    part.type_name = types[number]
+            field.type = field.TYPE_MESSAGE
+            field.type_name = entry.name
+            field.label = field.LABEL_REPEATED
 
 
 def _add(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -> None:  # noqa: ANN401 - untyped

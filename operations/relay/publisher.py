@@ -4,7 +4,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from confluent_kafka import KafkaError as Code
@@ -13,38 +13,26 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.columns import KINDS, Kind
 from contracts.errors import KafkaError, KafkaUnavailable
-from contracts.mapping import Mapped
+from contracts.mapping import Mapped, MappedEvent, mark_unreadable
 from contracts.text import safe
-from operations.relay.reading import CLIENT_LOG
-from operations.relay.sources import Source
+from operations.relay.corrections import SOURCE_HEADER, Corrections
+from operations.relay.sources import Source, record_id
+from pipeline.read.ranges import CLIENT_LOG
 from pipeline.read.relay_progress import relay_dead_letter_topic
 from pipeline.read.topics import TIMEOUT_S, offsets_of
 from pipeline.settings import Settings
 from pipeline.write.producer import POLL_S, RELIABLE
+from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)
 
 _LARGEST: Final = 900_000  # bytes of an event; brokers accept a million by default
 _LETTER_RETENTION_MS: Final = 30 * 24 * 3_600_000
 _MOST_REASONS: Final = 100  # that are counted by themselves; schema IDs in them come from records
+_MOST_LOST: Final = 500  # different events in one dead letter, which must fit into a record
 _SILENCE_POLLS: Final = 100
 
 encode_event: Final = msgspec.json.Encoder().encode
-
-
-class RelayLetter(msgspec.Struct, frozen=True):
-    """A dead letter of the relay: where a record is, and why it was not relayed. It never has the record's content."""
-
-    topic: str
-    partition: int
-    offset: int
-    timestamp: int
-    """The record's own, in ms. It tells the record from one at the same offset of a recreated topic."""
-    reason: str
-
-    @property
-    def position(self) -> str:
-        return f"{self.topic}/{self.partition}/{self.offset}"
 
 
 @dataclass(slots=True)
@@ -88,29 +76,46 @@ class Publisher:
     def tally(self, topic: str) -> Tally:
         return self.tallies.setdefault(topic, Tally())
 
-    def relay(self, source: Source, message: Message, tally: Tally) -> Mapped:
+    def relay(self, source: Source, message: Message, tally: Tally, corrections: Corrections | None = None) -> Mapped:
         """Queue what a record gives. Raises RegistryUnavailable before it queues anything."""
         mapped = source.read(message)
         problem = mapped.problem
-        for kind, fields in mapped.events:
-            try:
-                value = encode_event(fields)
-            except ValueError:
-                problem = "a mapped text is not valid Unicode"
-                continue
-            if len(value) > self._largest:
-                problem = f"an event has more than {self._largest:,} bytes; map fewer fields"
-                continue
-            self._produce(self._topics[kind], value, fields["unitId"])
-            tally.events[kind] += 1
+        lost = [*mapped.lost]
+        for event in mapped.events:
+            if fault := mark_unreadable(event):
+                problem = problem or fault
+                lost.append(event.as_lost()._replace(is_published=True))
+        if corrections:
+            corrections.revise(mapped.events)
+            if problem is None:
+                corrections.note_complete(record_id(message))
+
+        for event in mapped.events:
+            if fault := self.publish(event, record_id(message)):
+                problem = fault
+                lost.append(event.as_lost())
+            else:
+                tally.events[event.kind] += 1
 
         tally.records += 1
         if problem is not None:
             place = (message.topic(), message.partition(), message.offset())
-            self.refuse(RelayLetter(*place, message.timestamp()[1], problem))
+            self.refuse(RelayLetter(*place, message.timestamp()[1], problem, (*dict.fromkeys(lost),)[:_MOST_LOST]))
         elif not mapped.events:
             tally.skipped += 1
         return mapped
+
+    def publish(self, event: MappedEvent, source: str) -> str | None:
+        """Queue an event of the record with this ID, or return why that is not possible."""
+        try:
+            value = encode_event(event.fields)
+        except ValueError:
+            return "a mapped text is not valid Unicode"
+        if len(value) > self._largest:
+            return f"an event has more than {self._largest:,} bytes; map fewer fields"
+        headers = {SOURCE_HEADER: source} if event.kind == "outcome" else None
+        self._produce(self._topics[event.kind], value, event.fields["unitId"], headers)
+        return None
 
     def refuse(self, letter: RelayLetter) -> None:
         """Queue a dead letter, and log the first one for each reason."""
@@ -118,7 +123,11 @@ class Publisher:
         reason = letter.reason if letter.reason in reasons or len(reasons) < _MOST_REASONS else "other reasons"
         if reason not in reasons:
             log.warning("%s is not relayed: %s; further such records are counted", letter.position, safe(letter.reason))
-        reasons[reason] += 1
+        reasons[reason] += letter.records
+        self.keep(letter)
+
+    def keep(self, letter: RelayLetter) -> None:
+        """Queue a dead letter without counting it."""
         self._produce(self._letter_topic, encode_event(letter), letter.position)
 
     def flush(self) -> None:
@@ -133,10 +142,10 @@ class Publisher:
         self._producer.purge()
         self._producer.flush(1)
 
-    def _produce(self, topic: str, value: bytes, key: str) -> None:
+    def _produce(self, topic: str, value: bytes, key: str, headers: dict[str, Any] | None = None) -> None:
         while True:
             try:
-                self._producer.produce(topic, value, key)
+                self._producer.produce(topic, value, key, headers=headers)
             except BufferError:
                 self.flush()
             except KafkaException as error:

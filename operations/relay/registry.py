@@ -5,23 +5,21 @@ Confluent's deserializers take three times as long, and that for Protobuf needs 
 A bearer token is set on the private `_rest_client` of Confluent's client.
 """
 
-import io
-import json
 import logging
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from http import HTTPStatus
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-import fastavro
 from confluent_kafka import Message
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.error import SchemaRegistryError
 
 from contracts.errors import RegistryUnavailable, SettingsError
-from contracts.records import unframed
 from contracts.source_files import Format
-from operations.relay.formats import SCHEMA_HEADER, Unreadable
+from operations.relay.avro import avro_reader
+from operations.relay.framing import Part, Unreadable, split_frame
 from operations.relay.protobuf import protobuf_reader
 from pipeline.settings import Settings
 
@@ -35,6 +33,13 @@ _NOT_FOUND: Final = {40401, 40402, 40403}  # the registry's codes for a subject,
 _FORMATS: Final[Mapping[str, Format]] = {"AVRO": "avro", "PROTOBUF": "protobuf", "JSON": "json"}
 
 Reader = Callable[[bytes], object]
+
+
+class _SchemaId(NamedTuple):
+    """An ID is unique only within a context of the registry, which finds that by the subject."""
+
+    subject: str
+    frame: bytes
 
 
 class Registry:
@@ -54,14 +59,15 @@ class Registry:
         for name in ("httpx", "httpx2", "confluent_kafka.schema_registry"):
             logging.getLogger(name).setLevel(logging.ERROR)
 
-        self._readers: dict[tuple[Format, bytes], Reader] = {}
-        self._unusable: dict[tuple[Format, bytes], tuple[float, str]] = {}
+        self._readers: dict[tuple[Format, _SchemaId], Reader] = {}
+        self._unusable: dict[tuple[Format, _SchemaId], tuple[float, str]] = {}
         """Until when a schema is not asked for again, and why it cannot be used."""
+        self._formats: dict[_SchemaId, Format] = {}
         self._outage = (0.0, "")
 
-    def decode(self, name: Format, message: Message) -> object:
+    def decode(self, name: Format, message: Message, part: Part = "value") -> object:
         """Return the content of a record. Raises Unreadable or RegistryUnavailable."""
-        schema_id, payload = _split(message)
+        schema_id, payload = _split(message, part)
         read = self._readers.get((name, schema_id)) or self._load(name, schema_id)
         try:
             return read(payload)
@@ -70,11 +76,14 @@ class Registry:
                 f"the value does not fit its schema {_shown(schema_id)} ({type(error).__name__})"
             ) from None
 
-    def format_of(self, message: Message) -> Format:
+    def format_of(self, message: Message, part: Part = "value") -> Format:
         """Return the format of a record's schema. Raises Unreadable or RegistryUnavailable."""
-        return _format(self._schema(_split(message)[0], "protobuf"))
+        schema_id, _ = _split(message, part)
+        if schema_id not in self._formats:
+            self._formats[schema_id] = _format(self._schema(schema_id, "json"))
+        return self._formats[schema_id]
 
-    def _load(self, name: Format, schema_id: bytes) -> Reader:
+    def _load(self, name: Format, schema_id: _SchemaId) -> Reader:
         until, why = self._unusable.get((name, schema_id), (0.0, ""))
         if time.monotonic() < until:
             raise Unreadable(why)
@@ -88,23 +97,43 @@ class Registry:
         self._readers[name, schema_id] = reader
         return reader
 
-    def _compile(self, name: Format, schema_id: bytes) -> Reader:
+    def _compile(self, name: Format, schema_id: _SchemaId) -> Reader:
         schema = self._schema(schema_id, name)
         if _format(schema) != name:
             raise Unreadable(f"the schema {_shown(schema_id)} is not {name}; set format: {_format(schema)}")
         imports = self._imports(schema, name)
         try:
-            return (_avro_reader if name == "avro" else protobuf_reader)(schema.schema_str, imports)
+            return (avro_reader if name == "avro" else protobuf_reader)(schema.schema_str, imports)
         except Unreadable:
             raise
         except Exception as error:  # noqa: BLE001 - many types
             raise Unreadable(f"the schema {_shown(schema_id)} cannot be used: {error}") from None
 
-    def _schema(self, schema_id: bytes, name: Format) -> Schema:
+    def _schema(self, schema_id: _SchemaId, name: Format) -> Schema:
         what = f"schema {_shown(schema_id)}"
-        if schema_id[0] == 0:
-            return self._ask(what, lambda: self._client.get_schema(int(_shown(schema_id)), fmt=_wire_form(name)))
-        return self._ask(what, lambda: self._client.get_schema_by_guid(_shown(schema_id), fmt=_wire_form(name)))
+
+        def request(form: str | None) -> Schema:
+            self._client.clear_caches()  # they do not tell a schema's text from its compiled form
+            if schema_id.frame[0] == 0:
+                try:
+                    return self._client.get_schema(int(_shown(schema_id)), schema_id.subject, fmt=form)
+                except SchemaRegistryError as error:
+                    if error.error_code not in _NOT_FOUND:
+                        raise
+                return self._client.get_schema(int(_shown(schema_id)), fmt=form)  # its subject is not the topic's
+            return self._client.get_schema_by_guid(_shown(schema_id), fmt=form)
+
+        def request_compiled() -> Schema:
+            try:
+                return request(_wire_form(name))
+            except SchemaRegistryError as error:
+                is_internal = error.http_status_code == HTTPStatus.INTERNAL_SERVER_ERROR
+                if name == "protobuf" and is_internal and request(None).references:
+                    problem = f"the registry cannot compile the Protobuf {what}, which has references"
+                    raise Unreadable(f"{problem}; with Karapace, put all messages into one file") from None
+                raise
+
+        return self._ask(what, request_compiled)
 
     def _imports(self, schema: Schema, name: Format) -> dict[str, str]:
         """Return the texts of all schemas that one refers to, by name, each after those that it needs."""
@@ -127,6 +156,8 @@ class Registry:
             raise RegistryUnavailable(why)
         try:
             return request()
+        except Unreadable:
+            raise
         except SchemaRegistryError as error:
             if error.error_code in _NOT_FOUND:
                 raise Unreadable(f"the registry has no {what}") from None
@@ -154,20 +185,14 @@ def _configuration(settings: Settings) -> dict[str, Any]:
     return {name: str(value) for name, value in named.items() if value} | {"timeout": _TIMEOUT_S, "max.retries": 0}
 
 
-def _split(message: Message) -> tuple[bytes, bytes]:
-    """Return the magic byte with the schema's ID, and the rest: Protobuf's message indexes, and the payload."""
-    value = message.value()
-    for name, header in message.headers() or ():
-        if name == SCHEMA_HEADER and header:
-            value = header + value
-    payload = unframed(value)
-    if payload is None or len(value) - len(payload) not in {5, 17}:
-        raise Unreadable("the value has no schema ID; if it is JSON, set format: json")
-    return value[: len(value) - len(payload)], payload
+def _split(message: Message, part: Part) -> tuple[_SchemaId, bytes]:
+    frame, payload = split_frame(message, part)
+    return _SchemaId(f"{message.topic()}-{part}", frame), payload
 
 
-def _shown(schema_id: bytes) -> str:
-    return str(int.from_bytes(schema_id[1:])) if schema_id[0] == 0 else str(UUID(bytes=schema_id[1:]))
+def _shown(schema_id: _SchemaId) -> str:
+    frame = schema_id.frame
+    return str(int.from_bytes(frame[1:])) if frame[0] == 0 else str(UUID(bytes=frame[1:]))
 
 
 def _format(schema: Schema) -> Format:
@@ -177,11 +202,3 @@ def _format(schema: Schema) -> Format:
 def _wire_form(name: Format) -> str | None:
     """Ask for compiled Protobuf descriptors; the text of a .proto file would need a compiler."""
     return "serialized" if name == "protobuf" else None
-
-
-def _avro_reader(text: str, imports: Mapping[str, str]) -> Reader:
-    named: dict[str, Any] = {}
-    for imported in imports.values():
-        fastavro.parse_schema(json.loads(imported), named)
-    schema = fastavro.parse_schema(json.loads(text), named)
-    return lambda payload: fastavro.schemaless_reader(io.BytesIO(payload), schema, handle_unicode_errors="replace")

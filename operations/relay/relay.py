@@ -16,20 +16,23 @@ from typing import Final
 
 import msgspec
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
+from confluent_kafka import KafkaError as Code
 
 from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.text import safe
 from contracts.times import to_microseconds
+from contracts.versions import DELETED
 from operations.relay.formats import Formats
 from operations.relay.publisher import Publisher, Tally
-from operations.relay.reading import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
 from operations.relay.sources import load_sources, no_sources, source_texts
 from pipeline.clock import Clock
 from pipeline.read.group_offsets import committed_offsets
+from pipeline.read.ranges import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
 from pipeline.read.relay_progress import RelayMark, read_mark, relay_group
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
 from pipeline.settings import Settings
+from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +41,8 @@ COMMIT_S: Final = 2.0
 
 PATIENCE_S: Final = 60.0
 """How long `--stop-at-end` waits for the registry."""
+
+_OUT_OF_RANGE: Final = Code._AUTO_OFFSET_RESET  # noqa: SLF001 - its public name
 
 
 @dataclass(slots=True)
@@ -93,7 +98,7 @@ class Relay:
         self._logged: set[str] = set()
         session_ms = settings.session_timeout // 1000
         timeouts = {"session.timeout.ms": session_ms, "heartbeat.interval.ms": min(session_ms // 3, 3_000)}
-        self._consumer = new_consumer(settings, relay_group(settings), **timeouts)
+        self._consumer = new_consumer(settings, relay_group(settings), **timeouts, **{"auto.offset.reset": "error"})
 
     def run(self, progress: Callable[[int, int], None] = lambda _done, _all: None) -> None:
         """Relay, and commit at the end. `progress` gets the offsets read and their total, with `stop_at_end`."""
@@ -135,7 +140,7 @@ class Relay:
                 self._pause(place, offset, error)
                 continue
             partition.next_offset = offset + 1
-            if events:
+            if events and DELETED not in events[-1].fields:
                 newest[place] = (events[-1].fields["timestamp"], message)
 
         for place, (event_time, message) in newest.items():
@@ -147,10 +152,29 @@ class Relay:
             if partition is not None and not partition.trouble:  # it may end with the marker of a transaction
                 partition.next_offset = min(message.offset(), partition.end)
                 partition.is_at_end = message.offset() <= partition.end
+        elif error.code() == _OUT_OF_RANGE and partition is not None:
+            self._skip_expired((message.topic(), message.partition()), partition)
         elif error.fatal() or (self._stop_at_end and "AUTHORIZATION" in error.name()):
             raise KafkaError(f"cannot read the sources: {error.str()}; check the permissions, and start again")
         else:
             self._warn_once(f"cannot read {message.topic() or 'the sources'}: {error.str()}")
+
+    def _skip_expired(self, place: Place, partition: SourcePartition) -> None:
+        """Continue at the oldest record, after retention has overtaken the relay or the topic was recreated."""
+        topic, number = place
+        _, topics = self._look_up([topic])
+        first = topics[topic].first.get(number, 0) if topic in topics else 0
+        self._note_expired(place, range(partition.next_offset, first))
+        partition.next_offset = first
+        self._consumer.assign([TopicPartition(*at, owned.next_offset) for at, owned in self.partitions.items()])
+
+    def _note_expired(self, place: Place, offsets: range) -> None:
+        if offsets and (source := self.sources.get(place[0])):
+            reason = "records expired before they were relayed"
+            lost = source.mapping.possible_events
+            self.publisher.refuse(
+                RelayLetter(*place, offsets.start, self._clock.now() // 1000, reason, lost, len(offsets))
+            )
 
     def _warn_once(self, text: str) -> None:
         if text not in self._logged:
@@ -211,7 +235,7 @@ class Relay:
             commit = commits.get((topic, number), unknown)
             first = topics[topic].first.get(number, 0) if topic in topics else 0
             if 0 <= commit.offset < first:
-                log.error("%s/%d: %d records expired before they were relayed", topic, number, first - commit.offset)
+                self._note_expired((topic, number), range(commit.offset, first))
             end = self._at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
             through = read_mark(commit.metadata).through
             tally = self.publisher.tally(topic)

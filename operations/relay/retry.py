@@ -1,25 +1,33 @@
 """Relays records again after a fix, and retires the relay. Running relays need not stop for a retry."""
 
+import logging
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
 from confluent_kafka import KafkaError as Code
-from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka import KafkaException, Message, TopicPartition
 
-from contracts.errors import KafkaError
+from contracts.durations import HOUR
+from contracts.errors import KafkaError, NotPermitted
+from operations.relay.corrections import Corrections
 from operations.relay.formats import Formats
-from operations.relay.publisher import Publisher, RelayLetter
-from operations.relay.reading import Place, new_consumer, read_ranges
+from operations.relay.publisher import Publisher
 from operations.relay.sources import load_sources, no_sources, source_texts
-from pipeline.read.group_offsets import committed_offsets
+from pipeline.clock import Clock
+from pipeline.read.ranges import Place, new_consumer, read_ranges
 from pipeline.read.relay_progress import relay_dead_letter_topic, relay_group, retry_group
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
+from pipeline.relay_account import read_letters, waiting_offsets
 from pipeline.settings import Settings
+from sinks.relay_losses import RelayLetter
 
+log = logging.getLogger(__name__)
+
+_CLOCK_SKEW: Final = HOUR  # by which a source's clock may be ahead of the relay's
 _AT_A_TIME: Final = 200_000  # dead letters in memory
 
 
@@ -37,41 +45,54 @@ class Retry:
         self.gone = Counter[str]()
         """Dead letters whose record has expired, by topic."""
 
+        self.corrections = Corrections(Clock().now())
+
     def dead_letters(self) -> None:
         """Relay the records of all waiting dead letters. Those that fail again get a new one."""
-        name = relay_dead_letter_topic(self._settings)
-        retried = {commit.partition: commit.offset for commit in committed_offsets(self._settings, self._group)}
-        topic = offsets_of(self._admin, [name]).get(name)
-        ends = topic.end if topic else {}
-        waiting = {(name, number): range(retried.get(number, 0), end) for number, end in ends.items()}
-
-        with closing(self.publisher):
-            letters = self._letters(waiting)
-            while batch := {letter.position: letter for letter in islice(letters, _AT_A_TIME)}:
-                self._relay_letters(batch)
-            self.publisher.flush()
-        self._commit([TopicPartition(name, number, end) for number, end in ends.items()])
+        self._run({}, [])
 
     def since(self, record_time: int) -> None:
-        """Relay all records since a time, in µs."""
+        """Relay all records since a time, in µs, and those of older dead letters."""
         topics = offsets_of(self._admin, self.sources)
         starts = offsets_since(self._settings, [*topics], record_time) if topics else {}
         ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
-        with closing(self.publisher):
+        self._run(ranges, [record_time])
+
+    def _run(self, ranges: Mapping[Place, range], start_times: Iterable[int]) -> None:
+        retried, ends = waiting_offsets(self._settings)
+        letter_times = (letter.timestamp * 1000 for letter in read_letters(self._settings, retried, ends))
+        earliest = min(chain(start_times, letter_times), default=None)
+
+        with closing(self.publisher), closing(self.corrections):
+            if earliest is not None:
+                try:
+                    self.corrections.read(self._settings, max(earliest - _CLOCK_SKEW, 0))
+                except NotPermitted as error:
+                    if ranges:  # these records were relayed before, and could count twice
+                        raise
+                    log.warning("events that these records gave before are not corrected: %s", error)
+            letters = (
+                letter
+                for letter in read_letters(self._settings, retried, ends)
+                if letter.offset not in ranges.get((letter.topic, letter.partition), ())
+            )
+            while batch := {letter.position: letter for letter in islice(letters, _AT_A_TIME)}:
+                self._relay_letters(batch)
             for message in read_ranges(self._settings, ranges):
-                self.publisher.relay(self.sources[message.topic()], message, self.publisher.tally(message.topic()))
+                self._relay(message)
+            for deletion in self.corrections.retractions():
+                self.publisher.publish(deletion, "retry")
             self.publisher.flush()
+        name = relay_dead_letter_topic(self._settings)
+        self._commit([TopicPartition(name, number, end) for number, end in ends.items()])
+
+    def _relay(self, message: Message) -> None:
+        topic = message.topic()
+        self.publisher.relay(self.sources[topic], message, self.publisher.tally(topic), self.corrections)
 
     @property
     def _group(self) -> str:
         return retry_group(self._settings)
-
-    def _letters(self, waiting: Mapping[Place, range]) -> Iterator[RelayLetter]:
-        for message in read_ranges(self._settings, waiting):
-            try:
-                yield msgspec.json.decode(message.value() or b"", type=RelayLetter)
-            except ValueError:
-                continue  # not written by a relay
 
     def _relay_letters(self, letters: dict[str, RelayLetter]) -> None:
         """Relay the records of dead letters, given by position."""
@@ -86,11 +107,12 @@ class Retry:
         for message in read_ranges(self._settings, ranges):
             position = f"{message.topic()}/{message.partition()}/{message.offset()}"
             if position in letters and letters[position].timestamp == message.timestamp()[1]:
-                self.publisher.relay(self.sources[message.topic()], message, self.publisher.tally(message.topic()))
+                self._relay(message)
                 del letters[position]
         for letter in letters.values():
             if letter.topic in self.sources:
-                self.gone[letter.topic] += 1
+                self.gone[letter.topic] += letter.records
+                self.publisher.keep(letter)  # its loss still counts
             else:  # another relay may have its file
                 self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 

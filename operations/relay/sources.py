@@ -1,18 +1,19 @@
 """Reads the source files of a directory, and turns a source's Kafka records into events."""
 
+from collections import ChainMap
 from typing import Any, Final
 
 from confluent_kafka import Message
 
 from contracts.errors import SettingsError
-from contracts.mapping import Mapped, SourceMapping, paths_of
+from contracts.mapping import Mapped, SourceMapping
 from contracts.record_paths import Fields
 from contracts.source_files import SourceFile, Texts, check_sources
-from operations.relay.formats import Formats, Unreadable
+from operations.relay.formats import Formats, printable
+from operations.relay.framing import Unreadable
 from pipeline.flag_directory import texts_at
 from pipeline.settings import Settings
 
-_ENVELOPE: Final = ("$key", "$headers")
 _NOTHING: Final = Mapped([], None)
 _LONGEST_TOPIC: Final = 180  # characters of it in an event ID, which may have 256
 
@@ -26,47 +27,51 @@ class Source:
         self.definition = definition
         self.mapping = SourceMapping(definition.events)
         self._decode = formats.decoder(definition.format, file)
-        self._reads_envelope = any(path.startswith(_ENVELOPE) for path in self.paths())
-
-    def paths(self) -> list[str]:
-        """Return all paths that the file names."""
-        paths: list[str] = []
-        for entry in self.definition.events:
-            paths += entry.where
-            for origin in entry.fields.values():
-                paths += paths_of(origin)
-        return [*dict.fromkeys(paths)]
+        self._formats = formats
+        paths = [path for entry in definition.events for path in entry.paths]
+        self._reads_key = any(path.startswith("$key") for path in paths)
+        self._reads_headers = any(path.startswith("$headers") for path in paths)
 
     def records(self, message: Message) -> list[Fields]:
         """Return the decoded record, or the elements of an array. Raises Unreadable or RegistryUnavailable."""
         records = self._decode(message)
-        return [with_envelope(record, message) for record in records] if self._reads_envelope else records
+        if self._reads_key or self._reads_headers:
+            return [self._with_envelope(record, message) for record in records]
+        return records
 
     def read(self, message: Message) -> Mapped:
         """Return the events of a record. Raises RegistryUnavailable, and nothing else."""
+        order = (message.timestamp()[1] * 1000, message.offset())
         try:
+            if message.value() is None:
+                return Mapped(self.mapping.deletions(self._with_envelope({}, message), *order), None)
             records = self.records(message)
-            # With the time, so that the records of a recreated topic get new IDs.
-            milliseconds = message.timestamp()[1]
-            record_id = f"{message.topic()[-_LONGEST_TOPIC:]}/{message.partition()}/{message.offset()}@{milliseconds}"
             if len(records) == 1:
-                return self.mapping.apply(records[0], record_id, milliseconds * 1000)
+                return self.mapping.apply(records[0], record_id(message), *order)
 
             mapped = _NOTHING
             for index, record in enumerate(records):
-                part = self.mapping.apply(record, f"{record_id}.{index}", milliseconds * 1000)
-                mapped = Mapped(mapped.events + part.events, mapped.problem or part.problem)
+                part = self.mapping.apply(record, f"{record_id(message)}.{index}", *order)
+                mapped = Mapped(mapped.events + part.events, mapped.problem or part.problem, mapped.lost + part.lost)
         except Unreadable as error:
-            return Mapped([], str(error))
+            return Mapped([], str(error), self.mapping.possible_events)
         except (ArithmeticError, RecursionError, ValueError) as error:  # its text may quote the record
-            return Mapped([], f"a value is out of range ({type(error).__name__})")
+            return Mapped([], f"a value is out of range ({type(error).__name__})", self.mapping.possible_events)
         return mapped
 
+    def _with_envelope(self, record: Fields, message: Message) -> Fields:
+        return with_envelope(record, message, self._formats.key_of(message) if self._reads_key else None)
 
-def with_envelope(record: Fields, message: Message) -> Fields:
+
+def record_id(message: Message) -> str:
+    """Return a record's position and time. With the time, the records of a recreated topic get new IDs."""
+    return f"{message.topic()[-_LONGEST_TOPIC:]}/{message.partition()}/{message.offset()}@{message.timestamp()[1]}"
+
+
+def with_envelope(record: Any, message: Message, key: object) -> Fields:  # noqa: ANN401 - ChainMap wants a mutable one
     """Return the record with its key at the path `$key`, and its headers below `$headers`."""
-    headers = {name: _text(value) for name, value in message.headers() or ()}
-    return {**record, "$key": _text(message.key()), "$headers": headers or None}
+    headers = {name: printable(value) for name, value in message.headers() or ()}
+    return ChainMap({"$key": key, "$headers": headers or None}, record)
 
 
 def source_texts(settings: Settings) -> Texts:
@@ -88,12 +93,3 @@ def no_sources(settings: Settings) -> SettingsError:
         f"EVIDENCE_SOURCES={settings.sources} has no source file (*.yaml); add one as docs/relay.md shows, "
         "or look at a topic first: evidence relay --try 20 --topic NAME"
     )
-
-
-def _text(data: Any) -> str | None:  # noqa: ANN401 - the client is untyped
-    """Return bytes as text, or None if they are binary: a damaged key must not become a unit."""
-    try:
-        text: str | None = data.decode() if data else None
-    except UnicodeDecodeError:
-        return None
-    return text if text and text.isprintable() else None

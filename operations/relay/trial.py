@@ -1,5 +1,6 @@
 """Tries source files on the newest records of their topics, and publishes nothing."""
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -13,20 +14,24 @@ from confluent_kafka import Message
 from contracts.columns import Kind
 from contracts.dead_letters import Refusal
 from contracts.errors import SettingsError, TopicsUnfit
-from contracts.flags import ContractBook
-from contracts.mapping import MappedEvent, paths_of
-from contracts.record_paths import Fields, finder, list_paths
+from contracts.flags import ContractBook, Metric
+from contracts.mapping import MappedEvent, mark_unreadable
+from contracts.record_paths import Fields, elements_of, finder, list_paths
 from contracts.records import Record
-from contracts.source_files import EventEntry, Format
-from operations.relay.formats import Formats, Unreadable
+from contracts.source_files import EventEntry, Format, paths_of
+from contracts.versions import UNREADABLE
+from operations.relay.connect import is_row_change
+from operations.relay.formats import Formats
+from operations.relay.framing import Unreadable
 from operations.relay.publisher import encode_event
-from operations.relay.reading import read_ranges
 from operations.relay.sources import Source, load_sources, no_sources, source_texts, with_envelope
 from pipeline.clock import Clock
 from pipeline.decode.judge import RecordJudge
 from pipeline.flag_directory import flag_files
+from pipeline.read.ranges import read_ranges
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.settings import Settings
+from readout.observing.relay import concerns
 
 _MOST_PATHS: Final = 300
 _MARKERS: Final = 2  # offsets per record: each may be followed by the marker of its transaction
@@ -105,9 +110,8 @@ def _newest(settings: Settings, name: str, count: int) -> list[Message]:
     topic = offsets_of(admin, [name]).get(name)
     if topic is None:
         alike = get_close_matches(name, admin.list_topics(timeout=TIMEOUT_S).topics, n=1)
-        raise TopicsUnfit(
-            f"the topic {name} does not exist; {f'did you mean {alike[0]}?' if alike else 'check its name'}"
-        )
+        fix = f"did you mean {alike[0]}?" if alike else "check its name, and that it is on the workers' cluster"
+        raise TopicsUnfit(f"the topic {name} does not exist; {fix}")
 
     ranges = {(name, n): range(max(topic.first[n], end - _MARKERS * count), end) for n, end in topic.end.items()}
     return sorted(read_ranges(settings, ranges), key=lambda message: message.timestamp()[1])[-count:]
@@ -121,7 +125,10 @@ def _explore(topic: str, messages: Sequence[Message], formats: Formats) -> Trial
         problem = None
         try:
             name = formats.detect(message)
-            records += [with_envelope(record, message) for record in formats.decoder(name, topic)(message)]
+            records += [
+                with_envelope(record, message, formats.key_of(message))
+                for record in formats.decoder(name, topic)(message)
+            ]
             trial.format = name if message.value() else trial.format
         except Unreadable as error:
             problem = str(error)
@@ -144,12 +151,17 @@ def _found_paths(records: Sequence[Fields]) -> list[FoundPath]:
 def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJudge) -> Trial:
     trial = Trial(topic, source.file, source.definition.format)
     records = []
+    unusable = Counter[str]()
     source.mapping.absent.clear()
     for message in messages:
         mapped = source.read(message)
         try:
             events = [_judge(event, judge) for event in mapped.events]
-            trial.records.append(TriedRecord(_position(message), events, mapped.problem))
+            faults = [*map(mark_unreadable, mapped.events)]
+            unusable.update(text for event in mapped.events for text in _unusable_values(event, judge.book))
+            trial.records.append(
+                TriedRecord(_position(message), events, mapped.problem or next(filter(None, faults), None))
+            )
             records += source.records(message)
         except UnicodeError:
             trial.records.append(TriedRecord(_position(message), [], "a mapped text is not valid Unicode"))
@@ -158,8 +170,12 @@ def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJ
 
     known = [found.path for found in _found_paths(records)]
     for number, entry in enumerate(source.definition.events if records else ()):
-        matching = [*filter(source.mapping.entries[number].matches, records)]
-        trial.warnings += [f"events.{number}{warning}" for warning in _unmatched(entry, records, matching, known)]
+        compiled = source.mapping.entries[number]
+        elements = [element for record in records for element in compiled.elements(record)]
+        matching = [*filter(compiled.matches, elements)]
+        warnings = [*_unmatched(entry, elements, matching, known), *_miscounted(entry, matching)]
+        trial.warnings += [f"events.{number}{warning}" for warning in warnings]
+    trial.warnings += [f"{text} ({count} of the events)" for text, count in unusable.items()]
     for (mapped_field, absence), count in source.mapping.absent.items():
         if absence != "no_value":
             trial.warnings.append(f"{mapped_field.describe(absence)}, in {count} of the records")
@@ -181,6 +197,34 @@ def _unmatched(
         if all(find(record) is None for record in matching or records):
             alike = get_close_matches(paths[0], [path for path in known if path not in paths], n=1, cutoff=0.75)
             yield f"{place}: {' or '.join(paths)} matches nothing" + (f"; did you mean {alike[0]}?" if alike else "")
+
+
+def _miscounted(entry: EventEntry, matching: Sequence[Fields]) -> Iterator[str]:
+    """Yield why an entry would count a row several times, or only a part of a list."""
+    if entry.kind == "outcome" and entry.changes is None and any(map(is_row_change, matching)):
+        yield ": these records are changes of rows; add changes, so that only the last version of a row counts"
+    lists = {path[: index.start()] for path in entry.paths for index in re.finditer(r"\.\d+(?=\.|$)", path)}
+    for path in sorted(lists):
+        find = finder([path])
+        longest = max((len(elements_of(find(record))) for record in matching), default=0)
+        if longest > 1:
+            yield f": {path} has up to {longest} elements, and a number reads only one; {path}.* reads each"
+
+
+def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
+    for contract in book:
+        if not concerns(event.as_lost(), contract):
+            continue
+        for metric in contract.all_metrics:
+            if (
+                isinstance(metric, Metric)
+                and metric.event == event.name
+                and f"{UNREADABLE}{metric.field}" in event.fields
+            ):
+                yield (
+                    f"the metric {metric.name} of {contract.flag_key} needs a number or a boolean in {metric.field}; "
+                    "convert it with map or scale"
+                )
 
 
 def _judge(event: MappedEvent, judge: RecordJudge) -> TriedEvent:

@@ -17,6 +17,7 @@ from readout.lake import observe_on
 from readout.readout import readout
 from sinks.query.calls import read_calls
 from sinks.storage import Storage, is_bucket, location_of, open_storage
+from sinks.storage.temporary import process_directory
 from sinks.views import reading
 
 TABLES: Final = ("units", "calls", "metrics")
@@ -54,7 +55,7 @@ class Destination:
 def export_flag(lake: str, flag_key: str, destination: Destination, now: datetime) -> Exported:
     """Replace a flag's files, each atomically. All are computed first, from one snapshot of the lake."""
     folder = _folder_of(flag_key)
-    with tempfile.TemporaryDirectory(prefix="evidence-results-") as scratch:
+    with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
         files = {table: Path(scratch) / f"{table}.parquet" for table in TABLES}
 
         def write(connection: duckdb.DuckDBPyConnection) -> None:

@@ -23,7 +23,7 @@ _EVENTS: Final = """
     WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event
     UNION ALL
     SELECT unit_id, event_time, $field IS NULL OR "values"[$field] IS NOT NULL
-    FROM unit_events
+    FROM source.current_unit_events
     WHERE kind = 'outcome' AND event = $event
 """
 

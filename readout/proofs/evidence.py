@@ -14,7 +14,7 @@ from readout.proofs.proof import Proof
 from readout.responses import is_chosen, response_rates
 from readout.rows import effect_row
 from readout.shortfalls import Shortfall
-from readout.thresholds import LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE
+from readout.thresholds import LOST_SHARE, SOURCE_DELAY, UNCOVERED_SHARE, UNRELAYED_SHARE
 
 
 def prove_evidence(assessment: Assessment) -> Proof:
@@ -27,7 +27,7 @@ def prove_evidence(assessment: Assessment) -> Proof:
             shared = by_sentence.get(str(fault), fault)
             by_sentence[str(fault)] = replace(shared, metrics=[*shared.metrics, metric.name])
 
-    objections = [*_missing_records(assessment), *by_sentence.values()]
+    objections = [*_unrelayed_records(assessment, metrics), *_missing_records(assessment), *by_sentence.values()]
     return Proof("evidence", _figure(assessment, metrics), objections)
 
 
@@ -74,7 +74,7 @@ def describe_dominants(assessment: Assessment) -> Iterator[str]:
 
 def _figure(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
     covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
-    refused = sum(assessment.refused) + assessment.observed.losses.unassigned
+    refused = sum(assessment.refused) + assessment.observed.losses.unassigned + assessment.observed.losses.unrelayed
     least = "" if covered == 1 else "at least "
     records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are") + " missing"
     if assessment.observed.imported is not None:
@@ -83,6 +83,21 @@ def _figure(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
     if unexposed := sum(assessment.unexposed):
         figure += f" Units with outcomes before any exposure: {unexposed:,}."
     return figure
+
+
+def _unrelayed_records(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> Iterator[Objection]:
+    losses = assessment.observed.losses
+    counts = []
+    if losses.unrelayed_exposures > UNRELAYED_SHARE * sum(assessment.observed.units.values()):
+        counts.append(f"{losses.unrelayed_exposures:,} of the records for exposures")
+    for metric in metrics:
+        lost = assessment.unrelayed(metric)
+        if lost:
+            counts.append(f"{lost:,} of the records for {plain(metric.name)}")
+    if counts:
+        # Harm may be an artefact of the loss, so it pauses the candidate instead of rolling it back.
+        looks_worse = any(assessment.verdict(metric) == "worse" for metric in metrics if assessment.unrelayed(metric))
+        yield assessment.objection("unrelayed", counts=listed(counts), breaks=looks_worse)
 
 
 def _missing_records(assessment: Assessment) -> Iterator[Objection]:

@@ -26,10 +26,16 @@ WITH found AS (
     UNION ALL BY NAME
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
-        confirmed, attributes, row_number() OVER (PARTITION BY $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy,
+        confirmed, attributes,
+        NOT is_current OR row_number() OVER (PARTITION BY is_current, $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy,
         (hash(unit_id, $unit_event_key) >> 33)::INTEGER AS flagless_checksum
-    FROM unit_events
-    WHERE unit_id = $unit
+    FROM (
+        SELECT *, hash(generation, topic, "offset") IN (
+            SELECT hash(generation, topic, "offset") FROM source.current_unit_events WHERE unit_id = $unit
+        ) AS is_current
+        FROM unit_events
+        WHERE unit_id = $unit
+    )
     UNION ALL BY NAME
     SELECT 'refused' AS fate, reason, topic, partition, "offset", record_time AS time, flag_key, variation
     FROM refused
@@ -40,11 +46,11 @@ judged AS (
     SELECT
         *,
         coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in sinks/query/metrics.sql
-        fate <> 'refused' AND reason IS DISTINCT FROM 'duplicate' AND NOT coalesce(
+        fate <> 'refused' AND (reason IS DISTINCT FROM 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND NOT coalesce(
             is_copy,
             coalesce(event_id, checksum::VARCHAR) IS NOT NULL AND row_number() OVER (
                 PARTITION BY flag_key, kind, coalesce(event_id, time || ' ' || checksum)
-                ORDER BY time, reason NULLS FIRST, "offset"
+                ORDER BY "values"['evidence.version'] DESC NULLS LAST, time, reason NULLS FIRST, "offset"
             ) > 1
         ) AS is_counted
     FROM found

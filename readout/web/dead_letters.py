@@ -1,13 +1,20 @@
 """The dead letters of a flag or of the whole lake, as the lake has recorded them. Their content is only in Kafka."""
 
+from itertools import product, starmap
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import duckdb
 
 from contracts.times import to_datetime
+from readout.observing.relay import concerns
 from readout.unit.words import REASONS
 from readout.web.site import render
+from sinks.committing.contract_store import stored_contracts
+from sinks.committing.lineage import newest_manifests
 from sinks.query.snapshot import Selection
+from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses
+from sinks.storage import open_storage
 from sinks.views import query_tables
 
 _COUNTS: Final = """
@@ -61,9 +68,26 @@ def count_refused_by_flag(lake: str) -> dict[str | None, int]:
     return query_tables(lake, lambda connection: dict(connection.sql(query).fetchall()), Selection(["refused"]))
 
 
+def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
+    """Return the relay's dead letters that may concern a flag, or all: one per topic and reason, the newest first."""
+    storage = open_storage(lake)
+    letters = (read_relay_losses(storage) or RelayLosses()).letters
+    if letters and flag_key is not None:
+        newest = stored_contracts(storage, newest_manifests(storage), flag_key)[-1:]
+        letters = [letter for letter in letters if any(starmap(concerns, product(letter.lost, newest)))]
+    merged = merge_letters(letters, attrgetter("topic", "reason"))
+    return sorted(merged, key=attrgetter("timestamp"), reverse=True)
+
+
 def dead_letters_page(lake: str, flag_key: str | None) -> str:
     """Return the page of a flag's dead letters, or of all."""
     counts = count_dead_letters(lake, flag_key)
     return render(
-        "dead_letters.html", "../", flag_key=flag_key, counts=counts, reasons=REASONS, to_datetime=to_datetime
+        "dead_letters.html",
+        "../",
+        flag_key=flag_key,
+        counts=counts,
+        relayed=count_relay_letters(lake, flag_key),
+        reasons=REASONS,
+        to_datetime=to_datetime,
     )

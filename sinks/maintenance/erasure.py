@@ -32,6 +32,7 @@ from sinks.maintenance.side_files import erase_in_histories, unreachable_files
 from sinks.maintenance.subjects import Attribute, units_with
 from sinks.maintenance.tombstones import Cutoff, Tombstones, attribute_id
 from sinks.storage import open_storage
+from sinks.storage.temporary import process_directory
 
 _JOURNALS: Final = "forgetting"
 _MOST_HINTS: Final = 10
@@ -66,6 +67,8 @@ class Erasure:
     attributes: Collection[Attribute] = ()
     _: KW_ONLY
     keep_facts: bool = False
+    has_sources: bool = False
+    """Whether a relay may publish old records later, with new record times."""
     clock: Callable[[], int]
     new_id: Callable[[], str]
 
@@ -103,6 +106,7 @@ class Erasure:
     def run(self, await_workers: Callable[[], str]) -> Erased:
         """Forget the IDs. `await_workers` waits until the lake has all that is published, or returns why it cannot."""
         began = self.clock()
+        process_directory()  # deletes the temporary files of commands that were killed
         self._find_units()
         forgetter = self._begin()
         self._remove(forgetter)
@@ -115,9 +119,10 @@ class Erasure:
             if not removed["refused.rerouted"]:  # otherwise their copies may still be unread
                 break
 
-        cutoffs = dict.fromkeys(self._journal.units, Cutoff(record_time=began))
+        cutoff = Cutoff(began, began) if self.has_sources else Cutoff(record_time=began)
+        cutoffs = dict.fromkeys(self._journal.units, cutoff)
         if not self._result.trouble:  # otherwise the next run needs the unread records to find their units
-            cutoffs |= {attribute_id(*attribute): Cutoff(record_time=began) for attribute in self._attributes}
+            cutoffs |= {attribute_id(*attribute): cutoff for attribute in self._attributes}
         self._tombstones.add(cutoffs, self.new_id)
 
         result = self._finish(dry_run=False)

@@ -11,12 +11,12 @@ from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.mentions import Mentions
 from sinks.storage import Storage, parallel
 
-_FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why"})
-"""The fields of replays and signals that may quote a record or a person."""
+_FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "findings", "where", "metrics"})
+"""The fields of replays, signals and imports that may quote a record or a person."""
 
 
 def erase_in_histories(storage: Storage, mentions: Mentions, *, dry_run: bool) -> int:
-    """Replace the IDs in replay history and signals; return the number of files that had one."""
+    """Replace the IDs in signals and the history of replays and imports; return the number of files that had one."""
 
     def erase_file(name: str) -> bool:
         with suppress(FileNotFoundError, ValueError):  # a marker, which has no content
@@ -27,7 +27,7 @@ def erase_in_histories(storage: Storage, mentions: Mentions, *, dry_run: bool) -
             return bool(erased != content)
         return False
 
-    return sum(parallel(erase_file, storage.list("replays", "signals")))
+    return sum(parallel(erase_file, storage.list("replays", "signals", "imports")))
 
 
 def unreachable_files(storage: Storage, mentions: Mentions) -> Iterator[str]:
@@ -50,4 +50,6 @@ def _erase(node: object, mentions: Mentions, *, is_free_text: bool) -> object:
         return {
             key: _erase(value, mentions, is_free_text=is_free_text or key in _FREE_TEXT) for key, value in node.items()
         }
+    if isinstance(node, list):
+        return [_erase(element, mentions, is_free_text=is_free_text) for element in node]
     return mentions.erase_value(node) if isinstance(node, str) and is_free_text else node

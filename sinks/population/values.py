@@ -11,6 +11,7 @@ import pyarrow as pa
 from contracts.flags import Metric
 from sinks.formats.arrays import Booleans, Integers
 from sinks.population.entries import Group
+from sinks.unit_values.measuring import ONLY_UNREADABLE
 
 Floats = npt.NDArray[np.float64]
 
@@ -63,6 +64,9 @@ class Values:
 def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> Values:
     """Return a metric for the units of a group. With `per_step`, each step of a request should have an event."""
     total, events = group.summary(metric.name), group.summary(metric.name, "_events")
+    is_unreadable = total == ONLY_UNREADABLE
+    if is_unreadable.any():
+        total = np.where(is_unreadable, np.nan, total)
     is_read = ~np.isnan(total)
     values = Values(
         is_due,
@@ -78,7 +82,11 @@ def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool 
     if metric.per_call:
         size = group.summary(metric.name, "_size").astype(float)
         return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
-    return values if metric.missing is None else replace(values, total=np.where(is_read, total, metric.missing))
+    return (
+        values
+        if metric.missing is None
+        else replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
+    )
 
 
 def is_expense(metric: Metric) -> bool:

@@ -8,6 +8,7 @@ from typing import Final
 import duckdb
 
 from contracts.flags import Contract, Metric
+from contracts.versions import RESERVED
 from sinks.query.flag_views import metric_columns
 from sinks.query.sql_text import literal, quoted
 from sinks.query.templates import render
@@ -42,6 +43,7 @@ def read_calls(connection: duckdb.DuckDBPyConnection, contract: Contract) -> duc
     )
 
     values = connection.sql('SELECT DISTINCT event, unnest("values").key FROM call_outcomes ORDER BY 2, 1').fetchall()
+    values = [(event, field) for event, field in values if not field.startswith(RESERVED)]
     columns = _value_columns(values, {(metric.event, metric.field or "") for metric in metrics})
     totals = ["count(*) AS outcomes"]
     selected = [f"{expression} AS {name}" for name, expression in _COLUMNS.items()]

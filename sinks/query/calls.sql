@@ -14,7 +14,10 @@ DELETE FROM flag_{{ kind }}s WHERE rowid IN (
     SELECT rowid
     FROM flag_{{ kind }}s
     WHERE copy IN (SELECT copy FROM flag_{{ kind }}s GROUP BY copy HAVING count(*) > 1)
-    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY window_start NULLS LAST, event_time) > 1
+    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY
+        {% if kind == "outcome" %}source.value_of("values", 'evidence.version') DESC NULLS LAST,{% endif %}
+        window_start NULLS LAST, event_time
+    ) > 1
 );
 {% endfor %}
 
@@ -35,7 +38,7 @@ FROM starts JOIN firsts USING (unit_id, variation);
 INSERT INTO flag_outcomes BY NAME
 WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
-    FROM unit_events
+    FROM source.current_unit_events
     WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event)
     QUALIFY row_number() OVER (PARTITION BY unit_id, {{ UNIT_EVENT_KEY }} ORDER BY record_time, "offset") = 1
 )
@@ -46,11 +49,11 @@ ASOF JOIN call_starts ON call_starts.unit_id = without_flag.unit_id AND call_sta
 -- A row is the `rowid` of an outcome, with that of its call.
 CREATE OR REPLACE TEMP TABLE call_of_outcome AS
 WITH named AS (
-    -- A row is an outcome that has the ID of a call. The client appends `.call` to that ID.
+    -- A row is an outcome that has the ID of a call. The client appends `.call` to that ID, and the relay the name.
     SELECT outcome.rowid AS outcome, exposure.rowid AS call
     FROM flag_outcomes AS outcome
     JOIN flag_exposures AS exposure
-        ON exposure.unit_id = outcome.unit_id AND exposure.event_id = regexp_replace(outcome.event_id, '\.call$', '')
+        ON exposure.unit_id = outcome.unit_id AND exposure.event_id = regexp_replace(replace(outcome.event_id, '#' || outcome.event, ''), '\.call$', '')
 ),
 unnamed AS (
     SELECT rowid AS outcome, unit_id, variation, event_time FROM flag_outcomes WHERE rowid NOT IN (SELECT outcome FROM named)

@@ -6,6 +6,7 @@ from typing import Final
 
 from contracts.aggregates import traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
+from contracts.versions import UNREADABLE
 from sinks.query.conditions import in_entries, in_map, meets
 from sinks.unit_values.aggregating import aggregate_sql, as_counted_sql
 
@@ -38,6 +39,14 @@ class Column:
     @property
     def reads_values(self) -> bool:
         return traits(self.metric.aggregate).reads_values
+
+    @property
+    def unreadable_mark(self) -> str | None:
+        """The value by which an outcome says that `missing` must not stand in for the metric's field."""
+        metric = self.metric
+        if metric.reads != "outcome" or metric.table or metric.field is None or metric.missing is None:
+            return None
+        return UNREADABLE + metric.field
 
     def meets(self, *, has_maps: bool) -> str:
         """Return the SQL for whether an event meets the metric's conditions, in a view with maps or with entries."""

@@ -64,14 +64,21 @@ SELECT
     (generation::BIGINT << 48) + "offset" AS arrival, (hash(unit_id, copy) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
+    {% if column.unreadable_mark %}
+    , {{ is_read(column) }} AND "values"[{{ column.unreadable_mark | literal }}] IS NOT NULL AS {{ column.name }}_unreadable
+    {% endif %}
     {% endfor %}
 {{ flagless_events(source) }}
 {% endif %}
 {% if not source.table and not source.unit %}
 UNION ALL
-SELECT unit_id, variation, kind = 'outcome', event_time, copy, epoch_us(event_time), coalesce(checksum, (copy >> 33)::INTEGER)
+SELECT unit_id, variation, kind = 'outcome', event_time, copy,
+    least(try_cast(-source.value_of("values", 'evidence.version') AS BIGINT), epoch_us(event_time)), coalesce(checksum, (copy >> 33)::INTEGER)
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=false) }}
+    {% if column.unreadable_mark %}
+    , {{ is_read(column) }} AND source.value_of("values", {{ column.unreadable_mark | literal }}) IS NOT NULL
+    {% endif %}
     {% endfor %}
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure'
@@ -81,7 +88,7 @@ UNION ALL
 -- A fact stands in for its deleted events.
 SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_start), 0, 0
     {% for column in source.columns %}
-    , {{ fact_value(column) }}
+    , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
@@ -96,7 +103,7 @@ WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 
 {# The events without a flag that the metrics of a source read. #}
 {% macro flagless_events(source) -%}
-FROM unit_events WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
+FROM source.current_unit_events WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
 {%- endmacro %}
 
 {# The time before which a flag's events were deleted because of their age. Its facts may be kept for longer. #}

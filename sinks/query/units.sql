@@ -11,6 +11,9 @@
         unit_id, variation, entered_at, event_time, checksum, is_outcome, epoch_us(event_time) - epoch_us(entered_at) AS age
         {% for column in source.columns %}
         , if(coalesce(named, variation) = variation AND {{ metrics.in_window(column) }}, nullif({{ column.name }}, 'NaN'), NULL) AS {{ column.name }}
+        {% if column.unreadable_mark %}
+        , {{ metrics.in_window(column) }} AND {{ column.name }} IS NOT NULL AND {{ column.name }}_unreadable AS {{ column.name }}_unreadable
+        {% endif %}
         {% endfor %}
     FROM ({{ metrics.readings(source, flag_key, since) }})
     JOIN {{ entries }} USING (unit_id)
@@ -22,6 +25,7 @@
         unit_id, variation, entered_at, bool_or(is_outcome) AS has_outcome
         {% for column in source.columns %}
         , {{ column.aggregate }} AS {{ column.name }}
+        , {{ "bool_or(%s_unreadable)" % column.name if column.unreadable_mark else "false" }} AS {{ column.name }}_unreadable
         {% endfor %}
     FROM {{ source.name }}_readings
     GROUP BY unit_id, variation, entered_at
@@ -71,6 +75,11 @@ revised AS (
     SELECT unit_id FROM late
     UNION
     SELECT unit_id {{ metrics.flagless_events(events) }}
+    {% for column in events.columns if column.unreadable_mark %}
+    UNION
+    SELECT unit_id FROM events
+    WHERE flag_key = {{ flag_key | literal }} AND {{ metrics.is_read(column) }} AND "values"[{{ column.unreadable_mark | literal }}] IS NOT NULL
+    {% endfor %}
 ),
 windows AS (
     -- A row is a metric window.
@@ -131,7 +140,7 @@ uncached AS (
 ),
 {{ measure(source, source.name ~ "_entries") }},
 {{ source.name }}_values AS (
-    SELECT epoch, assigned_id AS unit_id, true AS is_in_{{ source.name }} {% for column in source.columns %}, {{ column.name }}{% endfor %}
+    SELECT epoch, assigned_id AS unit_id, true AS is_in_{{ source.name }} {% for column in source.columns %}, {{ column.name }}, {{ column.name }}_unreadable{% endfor %}
 
     FROM {{ source.name }}_entries
     LEFT JOIN {{ source.name }} USING (unit_id, variation, entered_at)
@@ -171,7 +180,7 @@ SELECT
         {% if source.unit %}
             AND is_in_{{ source.name }}
         {% endif %}
-        THEN coalesce({{ column.counted }}, {{ "NULL" if column.metric.missing is none else column.metric.missing }})
+        THEN coalesce({{ column.counted }}, if({{ column.name }}_unreadable, NULL, {{ "NULL" if column.metric.missing is none else column.metric.missing }}))
     END AS {{ column.title | quoted }},
     {% endfor %}
     fallbacks > 0 AS fallback,

@@ -90,7 +90,20 @@ FROM recorded;
 CREATE VIEW source.unjoined_records AS
 SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values")
 FROM unjoined
-WHERE reason <> 'duplicate' AND kind IS NOT NULL;
+WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL;
+
+-- A row is an event without a flag that no later version replaces or deletes. See contracts/versions.py.
+CREATE VIEW source.current_unit_events AS
+WITH versions AS NOT MATERIALIZED (
+    FROM unit_events WHERE "values"['evidence.version'] IS NOT NULL
+)
+FROM unit_events ANTI JOIN versions USING (kind, event, unit_id, event_id)
+UNION ALL
+FROM versions
+QUALIFY "values"['evidence.deleted'] IS NULL AND 1 = row_number() OVER (
+    PARTITION BY kind, event, event_id, if("values"['evidence.sequence'] IS NULL, unit_id, '')
+    ORDER BY "values"['evidence.version'] DESC, "values"['evidence.sequence'] DESC, record_time DESC, "offset" DESC
+);
 
 -- Formats 1 and 2 stored no duplicate key. session.py replaces this for a lake without their events.
 CREATE MACRO source.may_lack_keys() AS true;

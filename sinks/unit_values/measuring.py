@@ -15,6 +15,9 @@ from sinks.unit_values.aggregating import Numbers, aggregate_groups, as_counted
 from sinks.unit_values.entering import Entering
 from sinks.unit_values.pairs import Events, Pairs, first_rows, least
 
+ONLY_UNREADABLE: Final = -np.inf
+"""The total of a unit whose values could not be read. `missing` does not stand in for it."""
+
 _UNNAMED: Final = -1  # the variation of a reading without a flag
 
 
@@ -74,7 +77,11 @@ def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bo
             yield "_calls", _as_lists(singles, known)
     else:
         deciding = _deciding(metric, known, readings)
-        yield "", aggregate_groups(metric, values.take(deciding.event), deciding.entry, deciding.counts)
+        total = aggregate_groups(metric, values.take(deciding.event), deciding.entry, deciding.counts)
+        if column.unreadable_mark:
+            unreadable = read.having(readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy())
+            total = np.where((unreadable.counts > 0) & (known.counts == 0), ONLY_UNREADABLE, total)
+        yield "", total
 
     if needs_every_value(metric):
         yield "_lacking", np.divide(read.counts - known.counts, np.maximum(read.counts, 1), dtype=np.float32)

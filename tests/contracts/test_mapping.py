@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from contracts.mapping import SourceMapping
-from contracts.record_paths import finder, list_paths
+from contracts.record_paths import expander, finder, list_paths
 from contracts.schemas import source_file_schema
 from contracts.source_files import check_sources, read_source_file
 from tests.pages import ROOT
@@ -64,8 +64,9 @@ def test_paths(path, record, value):
 def test_listed_paths_are_found():
     record = {"a.b": {"c": 1}, "list": [{"x": True}], "text": '{"y": "z"}', "tags": ["a"], "none": None}
     listed = dict(list_paths(record))
-    assert listed == {"a.b.c": "number", "list.0.x": "boolean", "text.y": "text", "tags": "list"}
-    assert all(finder([path])(record) for path in listed)
+    assert listed == {"a.b.c": "number", "list.*.x": "boolean", "text.y": "text", "tags": "list"}
+    [element] = expander(["list.*"])(record)
+    assert all(finder([path])(element) for path in listed)
 
 
 @pytest.mark.parametrize(
@@ -129,7 +130,7 @@ def test_times(value, zone, expected):
     ("value", "why"), [("2026-06-07 10:15:30", "no time zone"), ("secret", "neither"), (7, "neither")]
 )
 def test_a_time_is_not_guessed(value, why):
-    events, problem = apply(mapping_of(entry("timestamp: v")), v=value)
+    events, problem, _ = apply(mapping_of(entry("timestamp: v")), v=value)
     assert events == []
     assert why in problem
     assert "secret" not in problem
@@ -156,8 +157,8 @@ def test_two_outcomes_of_one_record_are_no_duplicates():
 
 def test_an_incomplete_event_keeps_no_other_from_being_given():
     mapping = mapping_of(entry("variation: {from: v, map: {0: control}}", constants="flagKey: f"), entry())
-    events, problem = apply(mapping, v="secret")
-    assert [event.fields["eventId"] for event in events] == ["t/0/7#2"]
+    events, problem, _ = apply(mapping, v="secret")
+    assert [event.fields["eventId"] for event in events] == ["t/0/7"]
     assert problem == "events.0 has no variation: v has a value that map lacks"
 
 
@@ -202,7 +203,7 @@ def test_a_topic_has_one_file_and_is_none_of_ours():
 def test_the_schema_accepts_the_shipped_files_and_refuses_a_misspelt_key():
     validator = jsonschema.Draft202012Validator(source_file_schema())
     files = [*(ROOT / "examples" / "sources").glob("*.yaml")]
-    assert len(files) == 4
+    assert len(files) == 5
     for file in files:
         validator.validate(json.loads(json.dumps(yaml.safe_load(file.read_text()))))
     assert not validator.is_valid(yaml.safe_load(text_of(entry("x: {form: v}"))))

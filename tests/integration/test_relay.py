@@ -16,11 +16,11 @@ from contracts.source_files import read_source_file
 from contracts.times import format_time, parse_time
 from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
-from operations.relay.reading import read_ranges
 from operations.relay.relay import Relay
 from operations.relay.retry import Retry, retire
 from operations.status import look
 from pipeline.clock import Clock
+from pipeline.read.ranges import read_ranges
 from pipeline.read.relay_progress import count_relay_dead_letters, read_relay_progress, relay_dead_letter_topic
 from pipeline.read.topics import await_brokers, offsets_of
 from pipeline.write.producer import RELIABLE

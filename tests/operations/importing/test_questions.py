@@ -11,6 +11,7 @@ from cli.main import main
 from contracts.errors import UnreadableTable
 from operations.importing.choices import Choices, settling_choices
 from operations.importing.names import Sense, control_of, sense_of
+from readout.words import summary
 from tests.commands import EVIDENCE, PYTHONPATH
 from tests.operations.importing.user import ARMS, at, tickets
 
@@ -161,7 +162,7 @@ def test_each_experiment_of_a_file_gets_its_flag(user):
     assert user.query("SELECT (SELECT count(*) FROM units_x_a), (SELECT count(*) FROM units_x_b)") == [(100, 300)]
 
 
-def test_the_printed_command_settles_all_questions(user, monkeypatch, capsys):
+def test_the_printed_commands_settle_one_question_after_another(user, monkeypatch, capsys):
     rows = tickets(
         1_000,
         solved=None,
@@ -174,8 +175,9 @@ def test_the_printed_command_settles_all_questions(user, monkeypatch, capsys):
     assert user.contract("x").rollback_rules == {}
     assert user.readout("x").proposal is None
 
-    [command] = findings.commands
-    assert command.endswith("x.csv --control small --metric hallucinated:decrease --metric cost")
+    assert [command.partition("x.csv ")[2] for command in findings.commands] == ["--control small", "--control tiny"]
+    command, *_ = user.imports("x.csv", control="small").findings.commands
+    assert command.endswith("--control small --metric hallucinated:decrease --metric cost")
     monkeypatch.chdir(user.folder)
     monkeypatch.setattr("sys.argv", shlex.split(command))
     with pytest.raises(SystemExit) as stopped:
@@ -208,3 +210,45 @@ def test_a_terminal_asks(user):
     assert "Expand candidate" in shown
     os.close(keyboard)
     os.close(terminal)
+
+
+def test_a_wide_table_is_asked_for_its_outcomes_first(user):
+    facts = {f"fact{letter}": lambda _, x: x for letter in "abcdefgh"}
+    rows = tickets(solved=None, **facts, exam=lambda n, x: x + n % 2, cost=lambda _, x: x)
+    [question] = user.plan(rows).questions
+    assert question.text.startswith("Which columns are outcomes")
+    assert [*map(str, settling_choices(Choices(), [question])[0].metrics)] == ["exam", "cost"]
+    assert len(user.plan(rows, metrics=["exam", "cost"]).questions) == 1
+
+
+def test_no_printed_command_answers_a_second_question(user):
+    plan = user.plan(tickets(solved=None, quality=lambda n, x: x - n % 2, duration=lambda _, x: x))
+    goals = [[metric.goal for metric in choices.metrics] for choices in settling_choices(Choices(), plan.questions)]
+    assert goals == [["decrease", None], ["increase", None], []]
+
+
+def test_of_several_times_only_a_certain_one_is_taken(user):
+    columns = {"time": None, "signup_at": lambda n, _: at(-n)}
+    assert asked(user.plan(tickets(**columns, seen_at=lambda n, _: at(n)))) == [("open", "--time signup_at")]
+    plan = user.plan(tickets(**columns, exposed_at=lambda n, _: at(n)))
+    assert (plan.questions, plan.tables[0].layout.roles["time"].column.title) == ([], "exposed_at")
+
+
+def test_a_single_look_decides_a_small_finished_test(user):
+    user.imports("x.csv", *tickets(200, solved=lambda n, _: int(n // 2 * 37 % 100 < (42, 62)[n % 2])))
+    assert "--single-look" in summary(user.readout("x"))
+    user.imports("x.csv", single_look=True)
+    assert user.readout("x").proposal == "expand"
+
+
+def test_conditions_of_the_import_and_of_metrics_read_columns(user):
+    user.settings.flags.mkdir()
+    user.save(
+        "flags/x.yaml",
+        "flag: {key: x, type: string, variations: {control: a, candidate: b}}",
+        "experiment: {key: y, primaryMetric: solved, metrics: {solved: {event: e, field: solved, where: {plan: pro},",
+        "  kind: proportion, aggregate: any, window: 1h, goal: increase}}}",
+    )
+    rows = tickets(12, plan=lambda n, _: ("pro", "free", "staff")[n % 3])
+    user.imports("x.csv", *rows, flag="x", where=(("plan!", "staff"),))
+    assert user.query("SELECT count(*), count(solved) FROM units_x") == [(8, 4)]

@@ -2,6 +2,7 @@
 
 import json
 from datetime import UTC, datetime
+from pathlib import Path
 
 from confluent_kafka import Message
 from confluent_kafka.schema_registry import SchemaRegistryClient
@@ -101,3 +102,9 @@ def call_log(**changed):
         "metadata": {"requester_metadata": {"flagKey": FLAG, "variation": "candidate", "unitId": "conv_1"}},
         "messages": [{"role": "user", "content": PROMPT}],
     } | changed
+
+
+def debezium(table):
+    """Return what Debezium 3.2.1 gave for a table of PostgreSQL 15, with the default settings of both."""
+    changes = map(json.loads, Path(__file__).with_name("debezium.jsonl").read_text().splitlines())
+    return [change for change in changes if change["topic"] == f"shop.public.{table}"]

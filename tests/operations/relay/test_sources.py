@@ -92,7 +92,7 @@ def events(of, *record, **more):
 def valid_events(name, record):
     mapped = source(name).read(message(record))
     assert PROMPT not in str(mapped)
-    return [read_event(kind, encode_event(fields))[0] for kind, fields in mapped.events]
+    return [read_event(kind, encode_event(fields))[0] for kind, fields, *_ in mapped.events]
 
 
 def test_segment():
@@ -117,7 +117,7 @@ def test_litellm():
     assert outcome.metrics == {"cost": 0.0141, "latencyMs": 840, "inputTokens": 912, "outputTokens": 188}
     [failure] = valid_events("litellm", call_log(status="failure", response_cost=0))
     assert failure.failed
-    assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None)
+    assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None, ())
 
 
 def test_an_array_stands_for_its_elements():
@@ -226,7 +226,7 @@ def test_a_wrong_format_is_named(server):
 def test_an_unknown_schema_is_asked_for_once(server):
     tickets = source("tickets", schema_registry_url=server.url)
     assert {tickets.read(message(b"\0\0\0\0\x09")).problem for _ in range(5)} == {"the registry has no schema 9"}
-    assert server.requests == 1
+    assert server.requests == 2  # with the subject of the topic, and without
 
 
 @pytest.mark.parametrize("status", [401, 404, 503])

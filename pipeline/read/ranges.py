@@ -1,4 +1,4 @@
-"""Kafka consumers for source topics. They never write to one, and commit only what the caller says."""
+"""Kafka consumers for the topics of the relay. They never write to one, and commit only what the caller says."""
 
 import logging
 import time
@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
-from contracts.errors import KafkaUnavailable
+from contracts.errors import KafkaUnavailable, NotPermitted
 from pipeline.read.relay_progress import retry_group
 from pipeline.settings import Settings
 
@@ -73,6 +73,8 @@ def read_ranges(settings: Settings, ranges: Mapping[Place, range]) -> Iterator[M
                 error = message.error()
                 if error is not None and error.code() != END_OF_PARTITION:
                     trouble = error.str()
+                    if error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED:
+                        raise NotPermitted(f"cannot read {place[0]}; grant this user Read on the topic")
                 elif place in left:
                     if error is None and message.offset() in left[place]:
                         yield message

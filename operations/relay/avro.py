@@ -1,0 +1,54 @@
+"""Reads Avro records as leniently as Java does, so that a field which is not mapped never refuses one."""
+
+import io
+import json
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+import fastavro
+from fastavro.read import LOGICAL_READERS
+
+from contracts.record_paths import TYPE
+
+_OURS: Final = "evidence-"  # before logical types: fastavro has one table of them for the whole process
+
+
+def avro_reader(text: str, imports: Mapping[str, str]) -> Callable[[bytes], object]:
+    """Return what reads a payload, given its schema and those that it refers to."""
+    named: dict[str, Any] = {}
+    for imported in imports.values():
+        fastavro.parse_schema(json.loads(imported, object_hook=_adapt), named)
+
+    # fastavro resolves references only below a record. One with a single field has the same bytes as that field.
+    field = {"name": "value", "type": json.loads(text, object_hook=_adapt)}
+    schema = fastavro.parse_schema({"type": "record", "name": "EvidenceRoot", "fields": [field]}, named)
+
+    def read(payload: bytes) -> object:
+        root: Any = fastavro.schemaless_reader(io.BytesIO(payload), schema, handle_unicode_errors="replace")
+        return root["value"]
+
+    return read
+
+
+def _adapt(node: dict[str, Any]) -> dict[str, Any]:
+    node.pop("default", None)  # a writer's defaults are never used, and registries accept invalid ones
+    if "logicalType" in node:
+        node["logicalType"] = f"{_OURS}{node['logicalType']}"
+    if node.get("type") == "record" and "fields" in node:
+        constant = {"type": "null", "logicalType": f"{_OURS}name", "text": node["name"].rpartition(".")[2]}
+        node["fields"].append({"name": TYPE, "type": constant})  # null takes no bytes
+    return node
+
+
+def _read_or_keep(read: Callable[..., object], value: object, *schemas: object) -> object:
+    try:
+        return read(value, *schemas)
+    except (ArithmeticError, ValueError):
+        return value
+
+
+LOGICAL_READERS.update(
+    {name.replace("-", f"-{_OURS}", 1): partial(_read_or_keep, read) for name, read in LOGICAL_READERS.items()}
+)
+LOGICAL_READERS[f"null-{_OURS}name"] = lambda _value, schema, _reader: schema and schema["text"]

@@ -1,0 +1,126 @@
+"""Compares what a retry gives with what the three topics already have, so that no record counts twice or in two forms.
+
+An event keeps the ID under which it was first published: version 0.3.0 numbered IDs by the entries that matched.
+"""
+
+import logging
+import re
+import sqlite3
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from confluent_kafka import Message
+
+from contracts.columns import KINDS, Kind
+from contracts.mapping import MappedEvent
+from contracts.versions import DELETED, SEQUENCE, VERSION
+from pipeline.read.ranges import read_ranges
+from pipeline.read.topics import offsets_since, topic_offsets
+from pipeline.settings import Settings
+
+log = logging.getLogger(__name__)
+
+SOURCE_HEADER: Final = "evidence.source"
+"""Has the ID of the record that a relayed outcome comes from."""
+
+_TABLES: Final = """
+    CREATE TABLE published (subject, id, stem, source, value, is_given DEFAULT 0, PRIMARY KEY (subject, id));
+    CREATE INDEX stems ON published (subject, stem);
+    CREATE TABLE retried (source PRIMARY KEY);
+"""
+_NUMBERED: Final = re.compile(r"#\d+$")
+
+
+class Corrections:
+    """The published events, in a temporary database that has no name in the file system."""
+
+    def __init__(self, now: int) -> None:
+        self.uncorrected = 0
+        """Changed events whose first form stays in force."""
+        self._now = now
+        self._database = sqlite3.connect("")
+        self._database.executescript(_TABLES)
+
+    def close(self) -> None:
+        self._database.close()
+
+    def read(self, settings: Settings, since: int) -> None:
+        """Read the events that were published since a time, in µs."""
+        topics = topic_offsets(settings)
+        starts = offsets_since(settings, [*topics], since)
+        if any(0 < start <= topics[name].first[number] for (name, number), start in starts.items()):
+            log.warning("events of that time may have expired in the three topics; those cannot be corrected")
+
+        kinds = dict(zip(settings.topics, KINDS, strict=True))
+        ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
+        for message in read_ranges(settings, ranges):
+            self._add(kinds[message.topic()], message)
+
+    def revise(self, events: list[MappedEvent]) -> None:
+        """Give a record's events their earlier IDs, and changed outcomes a version."""
+        taken: set[int] = set()
+        for event in events:
+            for row, event_id, value, is_given in self._earlier_forms(event):
+                if row not in taken:
+                    taken.add(row)
+                    event.fields["eventId"] = event_id
+                    if not is_given:  # of several records with one ID, the first counts
+                        self._correct(event, msgspec.json.decode(value))
+                    self._database.execute("UPDATE published SET is_given = 1 WHERE rowid = ?", [row])
+                    break
+
+    def note_complete(self, record_id: str) -> None:
+        """Note that a record has given all its events."""
+        self._database.execute("INSERT OR IGNORE INTO retried VALUES (?)", [record_id])
+
+    def retractions(self) -> Iterator[MappedEvent]:
+        """Yield a deletion for each outcome that its record no longer gives."""
+        query = "SELECT value FROM published JOIN retried USING (source) WHERE NOT is_given"
+        for (value,) in self._database.execute(query):
+            event = MappedEvent("outcome", msgspec.json.decode(value))
+            if event.flag:
+                self.uncorrected += 1
+            elif DELETED not in event.fields:
+                version = event.fields[VERSION] if SEQUENCE in event.fields else self._now
+                yield MappedEvent("outcome", event.fields | {VERSION: version, DELETED: True})
+
+    def _add(self, kind: Kind, message: Message) -> None:
+        try:
+            event = MappedEvent(kind, msgspec.json.decode(message.value() or b"", type=dict[str, Any]))
+        except (ValueError, RecursionError):
+            return  # not from a relay
+        event_id = event.fields.get("eventId")
+        if not isinstance(event_id, str):
+            return
+
+        source = (dict(message.headers() or ()).get(SOURCE_HEADER) or b"").decode(errors="replace")
+        stem = None if source else _NUMBERED.sub("", event_id)
+        conflict = "REPLACE" if VERSION in event.fields else "IGNORE"
+        row = (_subject(event), event_id, stem, source, message.value())
+        self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
+
+    def _earlier_forms(self, event: MappedEvent) -> Iterator[tuple[int, str, bytes, int]]:
+        """Yield the event as it was published with the same ID, and then with those that version 0.3.0 gave."""
+        event_id = event.fields["eventId"]
+        searches = [("id", event_id)]
+        if SEQUENCE not in event.fields:
+            searches += [("id", event.given_id), ("stem", event.given_id)]
+        for column, wanted in searches:
+            query = f"SELECT rowid, id, value, is_given FROM published WHERE subject = ? AND {column} = ? ORDER BY id"  # noqa: S608 - our own names
+            yield from self._database.execute(query, [_subject(event), wanted]).fetchall()
+
+    def _correct(self, event: MappedEvent, earlier: dict[str, Any]) -> None:
+        fields = msgspec.to_builtins(event.fields)
+        if SEQUENCE in fields or fields == earlier:
+            return
+        if event.kind == "outcome":
+            event.fields[VERSION] = self._now
+        # A flag's events are copies only within one metric window.
+        if event.kind != "outcome" or (event.flag and fields["timestamp"] != earlier.get("timestamp")):
+            self.uncorrected += 1
+
+
+def _subject(event: MappedEvent) -> str:
+    """Return within what an ID is unique."""
+    return ascii((event.kind, event.name, event.flag, event.fields.get("unitId")))

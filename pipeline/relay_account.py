@@ -1,0 +1,84 @@
+"""Counts the relay's dead letters into the lake: relays have no lake, and readouts have no Kafka."""
+
+import logging
+from collections.abc import Iterator, Mapping
+from itertools import chain
+
+import msgspec
+
+from contracts.durations import HOUR
+from contracts.errors import EvidenceError
+from pipeline.read.group_offsets import committed_offsets
+from pipeline.read.ranges import read_ranges
+from pipeline.read.relay_progress import relay_dead_letter_topic, retry_group
+from pipeline.read.topics import await_brokers, offsets_of
+from pipeline.settings import Settings
+from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses, write_relay_losses
+from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
+
+
+class RelayAccount:
+    """Uses the lake only when the dead letters have changed."""
+
+    def __init__(self, settings: Settings, storage: Storage) -> None:
+        self._settings = settings
+        self._storage = storage
+        self._losses: RelayLosses | None = None
+        self._retried: dict[int, int] | None = None
+        self._warning = ""
+
+    def update(self, sources: set[str], *, is_last: bool) -> None:
+        """Count new letters. A failure is logged once, and the next call tries again."""
+        if is_last:  # the lake has all events
+            self._retried = None
+        try:
+            self._update(sources)
+        except EvidenceError as error:
+            if str(error) != self._warning:
+                self._warning = str(error)
+                log.warning("readouts lack the relay's newest dead letters: %s", error)
+
+    def _update(self, sources: set[str]) -> None:
+        retried, ends = waiting_offsets(self._settings)
+        # A retry clears its letters one call later, when checkpoints have its events.
+        earlier, self._retried = self._retried, retried
+        if earlier is not None and earlier != retried:
+            return
+        if (
+            self._losses
+            and (self._losses.retried, self._losses.ends) == (retried, ends)
+            and sources <= self._losses.sources
+        ):
+            return
+
+        known = read_relay_losses(self._storage) or RelayLosses()
+        if known.retried != retried or any(ends.get(n, 0) < end for n, end in known.ends.items()):
+            known = RelayLosses((), retried, retried, known.sources)
+        letters = chain(known.letters, read_letters(self._settings, known.ends, ends))
+        losses = RelayLosses(merge_letters(letters, _group_of), retried, ends, known.sources | sources)
+        write_relay_losses(self._storage, losses)
+        self._losses = losses
+
+
+def waiting_offsets(settings: Settings) -> tuple[dict[int, int], dict[int, int]]:
+    """Return by partition where the dead letters that wait for a retry begin, and where they end."""
+    name = relay_dead_letter_topic(settings)
+    retried = {commit.partition: commit.offset for commit in committed_offsets(settings, retry_group(settings))}
+    topic = offsets_of(await_brokers(settings.librdkafka()), [name]).get(name)
+    return retried, dict(topic.end) if topic else {}
+
+
+def read_letters(settings: Settings, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[RelayLetter]:
+    name = relay_dead_letter_topic(settings)
+    ranges = {(name, number): range(starts.get(number, 0), end) for number, end in ends.items()}
+    for message in read_ranges(settings, ranges):
+        try:
+            yield msgspec.json.decode(message.value() or b"", type=RelayLetter)
+        except ValueError:
+            continue  # not written by a relay
+
+
+def _group_of(letter: RelayLetter) -> object:
+    return letter.topic, letter.reason, letter.lost, letter.timestamp * 1000 // HOUR

@@ -1,0 +1,94 @@
+"""Finds what the relay has lost of a flag's test: dead letters, expired records, and values that are no numbers."""
+
+from collections import Counter
+from dataclasses import replace
+from typing import Final
+
+from contracts.durations import HOUR
+from contracts.flags import Contract, Metric
+from contracts.mapping import LostEvent
+from contracts.versions import UNREADABLE, VERSION
+from readout.observed import Losses
+from sinks.population.population import Population
+from sinks.population.traffic import Span
+from sinks.relay_losses import RelayLosses
+
+_UNREADABLE: Final = f"""
+    WITH marked AS (
+        -- A row is an outcome with the mark, or a version that may replace one.
+        SELECT
+            unit_id, copy, event_time, source.value_of("values", $mark) AS mark,
+            source.value_of("values", '{VERSION}') AS version
+        FROM source.records
+        WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event AND coalesce(mark, version) IS NOT NULL
+        QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY version DESC NULLS LAST) = 1
+        UNION ALL
+        SELECT unit_id, hash(event_id), event_time, "values"[$mark] AS mark, NULL
+        FROM source.current_unit_events
+        WHERE kind = 'outcome' AND event = $event AND mark IS NOT NULL
+            AND ($has_other_unit OR unit_id IN (SELECT unit_id FROM source.records WHERE flag_key = $flag_key))
+    )
+    SELECT count(DISTINCT (unit_id, copy))
+    FROM marked
+    WHERE mark IS NOT NULL AND epoch_us(event_time) BETWEEN $since AND $until
+"""  # noqa: S608 - our own name
+
+
+def with_relay_losses(losses: Losses, relay: RelayLosses, population: Population, entered: Span) -> Losses:
+    """Add the relay's losses from the time of these entries and their metric windows."""
+    contract = population.history.contract
+    metrics = _metrics_of_events(contract)
+    until = entered.until + max((metric.window_us for metric in metrics), default=0)
+
+    records = 0
+    exposures = 0
+    by_metric = Counter[str]()
+    for letter in relay.letters:
+        if letter.timestamp * 1000 < entered.since:  # an event is not later than its record
+            continue
+        lost = [event for event in letter.lost if concerns(event, contract)]
+        lost = [event for event in lost if event.hour is None or entered.since - HOUR < event.hour <= until]
+        lost = [event for event in lost if not event.is_published]  # counted below, by their marks
+        if lost:
+            records += letter.records
+        if any(event.kind in {None, "exposure"} for event in lost):
+            exposures += letter.records
+        for metric in metrics:
+            if any(_reads(metric, event) for event in lost):
+                by_metric[metric.name] += letter.records
+
+    unreadable = {}
+    for metric in metrics:
+        if metric.reads == "outcome" and metric.field:
+            count = _count_unreadable(population, metric, entered)
+            unreadable[metric.event, metric.field] = count
+            by_metric[metric.name] += count
+    records += sum(unreadable.values())
+    return replace(losses, unrelayed=records, unrelayed_exposures=exposures, unrelayed_readings=dict(+by_metric))
+
+
+def concerns(event: LostEvent, contract: Contract) -> bool:
+    """Return whether a flag may have used an event."""
+    if event.flag not in {None, contract.flag_key, contract.experiment and contract.experiment.key}:
+        return False
+    return event.kind in {None, "exposure"} or any(_reads(metric, event) for metric in _metrics_of_events(contract))
+
+
+def _metrics_of_events(contract: Contract) -> list[Metric]:
+    return [metric for metric in contract.all_metrics if isinstance(metric, Metric) and not metric.table]
+
+
+def _reads(metric: Metric, event: LostEvent) -> bool:
+    return event.kind in {None, metric.reads} and event.name in {None, metric.event}
+
+
+def _count_unreadable(population: Population, metric: Metric, entered: Span) -> int:
+    parameters = {
+        "flag_key": population.history.contract.flag_key,
+        "event": metric.event,
+        "mark": f"{UNREADABLE}{metric.field}",
+        "has_other_unit": metric.unit is not None,
+        "since": entered.since,
+        "until": entered.until + metric.window_us,
+    }
+    return int(population.connection.execute(_UNREADABLE, parameters).fetchall()[0][0])

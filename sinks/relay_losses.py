@@ -1,0 +1,67 @@
+"""What the relay could not publish: its dead letters, and their counts, which a worker keeps in the lake."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import msgspec
+
+from contracts.errors import DamagedFile
+from contracts.mapping import LostEvent
+from sinks.storage import Storage
+
+_FILE: Final = "relay/losses.json"
+
+
+class RelayLetter(msgspec.Struct, frozen=True):
+    """A dead letter of the relay: where a record is, and why it was not relayed. It names no unit."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+    """The record's own, in ms. It tells the record from one at the same offset of a recreated topic."""
+    reason: str
+    lost: tuple[LostEvent, ...] = (LostEvent(),)
+    """The letters of version 0.3.0 do not say this, and so may concern any flag."""
+    records: int = 1
+    """More if they expired unread."""
+
+    @property
+    def position(self) -> str:
+        return f"{self.topic}/{self.partition}/{self.offset}"
+
+
+class RelayLosses(msgspec.Struct, frozen=True):
+    """The dead letters that wait for a retry."""
+
+    letters: Sequence[RelayLetter] = ()
+    """Each stands for all of one topic, reason, loss and hour."""
+    retried: dict[int, int] = {}
+    """By partition of the dead-letter topic: the first offset that is counted."""
+    ends: dict[int, int] = {}
+    sources: frozenset[str] = frozenset()
+    """All topics that were ever relayed, which `evidence forget` lists."""
+
+
+def merge_letters(letters: Iterable[RelayLetter], key: Callable[[RelayLetter], object]) -> list[RelayLetter]:
+    """Return the newest letter with each key, standing for the records of all."""
+    groups: dict[object, RelayLetter] = {}
+    for letter in letters:
+        group = groups.get(key(letter)) or msgspec.structs.replace(letter, records=0)
+        newest = group if group.timestamp > letter.timestamp else letter
+        groups[key(letter)] = msgspec.structs.replace(newest, records=group.records + letter.records)
+    return [*groups.values()]
+
+
+def read_relay_losses(storage: Storage) -> RelayLosses | None:
+    """Return None if no worker has seen a relay. Raises DamagedFile."""
+    try:
+        return msgspec.json.decode(storage.read(_FILE), type=RelayLosses)
+    except FileNotFoundError:
+        return None
+    except ValueError:
+        raise DamagedFile(f"{_FILE} is damaged; delete it, and restart the workers") from None
+
+
+def write_relay_losses(storage: Storage, losses: RelayLosses) -> None:
+    storage.replace(_FILE, msgspec.json.encode(losses))

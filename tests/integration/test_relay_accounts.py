@@ -1,0 +1,227 @@
+"""Readouts, repairs and `evidence forget` account for the relay's records like all others."""
+
+import json
+import subprocess
+import sys
+import time
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from confluent_kafka import TopicPartition
+
+from operations.relay import relay as relay_module
+from operations.relay.retry import Retry
+from operations.relay.trial import try_sources
+from pipeline.clock import Clock
+from pipeline.read.topics import offsets_of
+from pipeline.relay_account import read_letters, waiting_offsets
+from readout.lake import observe
+from readout.readout import readout
+from readout.web.dead_letters import dead_letters_page
+from sinks.maintenance.erasure import Erasure
+from sinks.views import connect
+from tests.commands import EVIDENCE, environment
+from tests.integration.test_relay import CALLS, call, relayed  # noqa: F401 - a fixture
+from tests.operations.relay.records import debezium
+from tests.pages import ROOT
+from tests.sinks.searching import plain
+from tests.waiting import until
+
+# ruff: noqa: F811 - the fixture
+FLAG = """\
+flag: {key: shop, type: string, variations: {control: a, candidate: b}}
+experiment:
+  key: shop_test
+  metrics:
+    paid: {event: order_paid, field: total, kind: mean, aggregate: sum, missing: 0, window: 1h, goal: increase}
+    cost: {event: billed, field: cost, kind: mean, aggregate: sum, window: 1h, goal: decrease}
+  primaryMetric: paid
+  guardrailMetrics: [cost]
+"""
+ASSIGNED = """\
+events:
+  - kind: exposure
+    set: {event: assigned, flagKey: shop, assignmentUnit: user}
+    fields: {unitId: user, variation: arm, timestamp: at}
+"""
+ORDERS = """\
+events:
+  - kind: outcome
+    where: {status: [a, wrong]}
+    set: {event: order_paid}
+    fields: {eventId: id, unitId: user, timestamp: at, total: {from: size, map: {small: 1}}}
+  - kind: outcome
+    set: {event: billed, flagKey: shop}
+    fields: {eventId: id, unitId: user, variation: arm, timestamp: at, cost: {from: size, map: {small: 1}}}
+"""
+AT = "2026-06-07T12:00:00Z"
+
+
+def order(number, **changed):
+    unit = {"user": f"c{number}", "arm": ("control", "candidate")[number % 2]}
+    return unit | {"id": f"m{number}", "at": AT, "status": "a", "size": "small"} | changed
+
+
+@pytest.fixture
+def shop(relayed):
+    (relayed.settings.flags / "shop.yaml").write_text(FLAG)
+    relayed.publish(relayed.source("assigned", ASSIGNED, 1), map(order, range(6)))
+    return relayed
+
+
+def totals(shop, metric):
+    """Return a metric of each unit, on which the readout's view and the unit view must agree."""
+    with closing(connect(shop.settings.lake)) as lake:
+        compared, units = (
+            lake.table(view).order("unit_id").select(metric).fetchall() for view in ("comparison_shop", "units_shop")
+        )
+    assert compared == units
+    return [value for (value,) in compared]
+
+
+def observed(shop):
+    return observe(shop.settings.lake, "shop", datetime.now(UTC))
+
+
+@pytest.mark.parametrize("first_run", [(), ("--close-windows",)], ids=["open", "closed"])
+def test_losses_count_until_a_retry_corrects_each_event_once(shop, first_run):
+    topic = shop.source("orders", ORDERS, 1)
+    odd = [order(1, status="b"), order(2, status="wrong"), order(3, size="large"), order(4, at=AT[:-1])]
+    shop.publish(topic, [order(0), *odd])
+    shop.publish(shop.source("other", CALLS, 1), [b"of another flag"])
+    shop.relay_to_end()
+    shop.deployment.read_to_end(*first_run)
+    before = observed(shop)
+    assert (before.losses.unrelayed_readings, before.losses.unrelayed_exposures) == ({"paid": 2, "cost": 2}, 0)
+    assert "could not read 2 of the records for paid" in str(readout(before))
+    if first_run:
+        assert totals(shop, "paid")[:4] == [1, 0, 1, None]
+    page = dead_letters_page(shop.settings.lake, "shop")
+    assert "no time zone" in page
+    assert "not JSON" not in page
+
+    # Version 0.3.0 has relayed this record, and numbered its second event.
+    shop.publish(topic, [order(5)])
+    old = {"event": "billed", "flagKey": "shop", "variation": "candidate", "unitId": "c5", "eventId": "m5#2"}
+    producer = shop.deployment.producer()
+    producer.produce(shop.settings.outcomes_topic, json.dumps(old | {"timestamp": AT, "cost": 1}), "c5")
+    producer.flush(30)
+
+    fixed = ORDERS.replace("wrong", "b").replace("small: 1", "small: 2, large: 9")
+    shop.source("orders", fixed.replace("timestamp: at", "timestamp: {from: at, zone: UTC}"))
+    Retry(shop.settings).since(0)
+    shop.deployment.read_to_end("--close-windows")
+    assert totals(shop, "paid") == [2, 2, 0, 9, 2, 2]
+    assert totals(shop, "cost") == [2, 2, 2, 9, 2, 2]
+    assert observed(shop).losses.unrelayed == 0
+
+
+def test_the_last_version_of_a_row_from_debezium_counts(shop):
+    shipped = (ROOT / "examples" / "sources" / "debezium.yaml").read_text().partition("shop.public.orders\n")[2]
+    topic = shop.source("orders", shipped, 1)
+    producer = shop.deployment.producer()
+    now_ms = int(time.time() * 1000)
+    for change in debezium("orders"):
+        producer.produce(topic, change["value"] and json.dumps(change["value"]), timestamp=now_ms)
+    producer.flush(30)
+
+    assert not shop.relay_to_end()[topic].dead_letters
+    Retry(shop.settings).since(0)
+    shop.deployment.read_to_end("--close-windows")
+    assert totals(shop, "paid") == [0, 15.25, 20, 0, 0, 0]  # changed, paid later, deleted, refunded
+
+
+def test_a_trial_warns_of_what_would_be_miscounted(shop):
+    entry = "{kind: outcome, set: {event: billed}, fields: {unitId: after.user, cost: after.costs.0}}"
+    topic = shop.source("orders", f"events: [{entry}]", 1)
+    shop.publish(topic, [{"op": "u", "after": {"user": "c1", "costs": ["BOI=", "BOI="]}}])
+    [trial] = try_sources(shop.settings, 1, [topic])
+    changes, elements, number = trial.warnings
+    assert "changes of rows" in changes
+    assert "after.costs.* reads each" in elements
+    assert "cost of shop needs a number" in number
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_records_that_expire_unread_stay_a_loss(relayed, is_running, monkeypatch):
+    topic = relayed.source("calls", CALLS, 1)
+    relayed.relay_to_end()
+    relayed.publish(topic, map(call, range(5)))
+    outdated = [relay_module.offsets_of(relayed.admin, [topic])] * 2 * is_running  # as the relay finds it at its start
+    for deletion in relayed.admin.delete_records([TopicPartition(topic, 0, 3)]).values():
+        deletion.result()
+    monkeypatch.setattr(relay_module, "offsets_of", lambda *names: outdated.pop() if outdated else offsets_of(*names))
+
+    with relayed.relaying():
+        until(lambda: relayed.units() == {"u3", "u4"})
+    Retry(relayed.settings).dead_letters()
+    [letter] = read_letters(relayed.settings, *waiting_offsets(relayed.settings))
+    assert (letter.records, {event.flag for event in letter.lost}) == (3, {"route"})
+
+
+def files_with(folder, text):
+    """Search every byte below a folder, and the rows of compressed files."""
+    files = filter(Path.is_file, folder.rglob("*"))
+    return [
+        str(file.relative_to(folder))
+        for file in files
+        if text.encode() in bytes(file) + plain(file.name, file.read_bytes())
+    ]
+
+
+KILLED_EXPORT = """
+import os, pyarrow.parquet
+from cli.main import main
+pyarrow.parquet.write_table = lambda *_, **__: os._exit(9)
+main()
+"""
+
+
+def test_no_byte_of_a_forgotten_person_stays_or_returns(shop, tmp_path_factory):
+    person = "person_4711"
+    home = shop.deployment.home
+    (home / "temporary").mkdir()
+    variables = environment(shop.settings) | {"TMPDIR": str(home / "temporary"), "HOME": str(home)}
+
+    def run(*command, **more):
+        return subprocess.run(command, env=variables | more, cwd=home, capture_output=True, text=True, check=False)
+
+    topic = shop.source("assigned", ASSIGNED)
+    shop.publish(topic, [order(1, user=person), order(1, user=person, at="2026-06-09T12:00:00")])
+    shop.relay_to_end()
+    shop.deployment.read_to_end()
+
+    table = tmp_path_factory.mktemp("input") / "past.csv"
+    table.write_text(f"user,variation,solved\n{person},control,1\na,control,0\nb,candidate,1")
+    imported = {"EVIDENCE_LAKE": str(home / "imported"), "EVIDENCE_FLAGS": str(home / "imported-flags")}
+    run(
+        *EVIDENCE,
+        "import",
+        "--local",
+        "--json",
+        table,
+        "--unit",
+        "user",
+        "--where",
+        f"user!={person}",
+        "--flag",
+        "past",
+        **imported,
+    )
+    assert (
+        run(sys.executable, "-c", KILLED_EXPORT, "export", "results", "--flag", "shop", "--to", "results").returncode
+        == 9
+    )
+    assert {name.partition("/")[0] for name in files_with(home, person)} >= {"lake", "imported", "temporary"}
+
+    forgotten = run(*EVIDENCE, "forget", person, "--json", EVIDENCE_SOURCES="elsewhere")
+    assert (forgotten.returncode, topic in forgotten.stdout) == (0, True)
+    Erasure(imported["EVIDENCE_LAKE"], [person], clock=Clock().now, new_id=lambda: uuid4().hex[:12]).run(str)
+
+    shop.source("assigned", ASSIGNED.replace("timestamp: at", "timestamp: {from: at, zone: UTC}"))
+    Retry(shop.settings).since(0)
+    shop.deployment.read_to_end("--close-windows")
+    assert files_with(home, person) == []

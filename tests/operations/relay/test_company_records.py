@@ -1,0 +1,127 @@
+"""Lists, keys, Kafka Connect's types, and the ways in which registries differ."""
+
+import base64
+import json
+
+import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+
+from contracts.source_files import read_source_file
+from contracts.versions import DELETED
+from tests.operations.relay.records import debezium, message, track
+from tests.operations.relay.test_sources import AT, events, server, source  # noqa: F401 - a fixture
+
+# ruff: noqa: F811 - the fixture
+TICKET = {"name": "ticket", "type": "string"}
+
+
+def outcomes(fields, server=None, form="json", more=""):
+    text = f"topic: t\nformat: {form}\nevents: [{{kind: outcome, set: {{event: e}}, fields: {{{fields}}}, {more}}}]"
+    return source(text, schema_registry_url=server and server.url)
+
+
+def record(name, *fields):
+    return {"type": "record", "name": name, "fields": fields}
+
+
+def register(server, schema, subject="t-value", **more):
+    text = schema if isinstance(schema, str) else json.dumps(schema)
+    return server.register(subject, {"schema": text, **more})[1]["id"].to_bytes(5)
+
+
+def test_each_element_of_nested_lists_gives_an_event():
+    batch = {"batch": [{"u": "a", "calls": [1, 2]}, {"u": "b", "calls": []}, {"u": "c", "calls": [3]}], "id": "m"}
+    found = events(outcomes("unitId: batch.*.u, cost: batch.*.calls.*, eventId: id"), batch)
+    assert [(event["unitId"], event["cost"], event["eventId"]) for event in found] == [
+        ("a", 1, "m"),
+        ("a", 2, "m#2"),
+        ("c", 3, "m"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("entry", "problem"),
+    [
+        ("fields: {unitId: a.*.u, x: b.*.x}", "reads two lists"),
+        ("fields: {unitId: u}, changes: {}", "needs eventId"),
+        ("fields: {unitId: u, eventId: i, flagKey: f, variation: v}, changes: {}", "without a flag"),
+        ("fields: {unitId: u, eventId: i}, changes: {deleteWhen: {op: d}}", "deletedWhen"),
+    ],
+)
+def test_an_entry_that_cannot_count_right_is_refused(entry, problem):
+    _, [error] = read_source_file(f"topic: t\nevents: [{{kind: outcome, set: {{event: e}}, {entry}}}]", "t.yaml")
+    assert problem in str(error)
+
+
+def test_debezium_decimals_and_local_times_are_read_without_their_schema():
+    fields = "unitId: $key.id, total: {from: after.total, scale: 2}, tax: after.tax, "
+    mapping = outcomes(fields + "timestamp: {from: after.paid_at, zone: Europe/Berlin}")
+    [event] = events(mapping, debezium("orders")[0]["value"]["payload"], key=b'{"id": 1}')
+    assert (event["unitId"], event["total"], event["tax"], event["timestamp"]) == ("1", 12.5, 1.125, AT)
+
+
+def test_an_outbox_payload_is_read_in_its_row_and_by_itself():
+    [change] = debezium("outbox")
+    text = change["value"]["payload"]["after"]["payload"]
+    for prefix, value in (("payload.after.payload.", change["value"]), ("", json.dumps(text).encode())):
+        found = events(outcomes(f"unitId: {prefix}unit, cost: {prefix}lines.*.cost"), value)
+        assert [event["cost"] for event in found] == [1, 2]
+
+
+def test_a_tombstone_deletes_the_row_in_its_key_and_other_tables_delete_nothing():
+    [deletion] = events(outcomes("unitId: u, eventId: $key.id", more="changes: {}"), None, key=b'{"id": 3}')
+    assert (deletion["eventId"], deletion[DELETED]) == ("3", True)
+    assert events(outcomes("unitId: u, eventId: id", more="changes: {of: {table: a}}"), {"table": "b", "id": 3}) == []
+
+
+def test_segment_skips_other_experiments():
+    assert events(source("segment"), track("Experiment Viewed", "m", experiment_name="x", variation_name="a")) == []
+
+
+def test_avro_types_of_one_topic_have_names_and_keys_are_decoded(server):
+    names = ["desk.Opened", "desk.Closed"]
+    key, _ = (register(server, record(name, TICKET), name) for name in names)
+    frame = register(server, names, references=[{"name": name, "subject": name, "version": 1} for name in names])
+    closed = outcomes("unitId: $key.ticket", server, "avro", "where: {$type: Closed}")
+    assert events(closed, frame + b"\0\2a", key=key + b"\2k") == []
+    assert events(closed, frame + b"\2\2a", key=key + b"\2k")[0]["unitId"] == "k"
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ({"type": "string", "default": None}, b"\2x"),
+        ({"type": {"type": "long", "logicalType": "timestamp-millis"}}, b"\xfe" + b"\xff" * 8 + b"\1"),
+        ({"type": {"type": "string", "logicalType": "uuid"}}, b"\0"),
+    ],
+)
+def test_an_unmapped_avro_field_refuses_no_record(server, field, value):
+    frame = register(server, record("Closed", TICKET, {"name": "other", **field}))
+    assert len(events(outcomes("unitId: ticket", server, "avro"), frame + b"\2a" + value)) == 1
+
+
+def test_a_schema_is_looked_up_in_the_context_of_its_topic(server):
+    def look_up(_path, query):
+        name = "ticket" if query.get("subject") == ["t-value"] else "other"
+        return 200, {"schema": json.dumps(record("Closed", TICKET | {"name": name}))}
+
+    server.look_up = look_up
+    assert events(outcomes("unitId: ticket", server, "avro"), b"\0\0\0\0\1\2a")[0]["unitId"] == "a"
+
+
+def test_descriptors_of_karapace_are_repaired_and_an_unset_zero_hides_no_path(server):
+    file = FileDescriptorProto(syntax="proto3")
+    fields = file.message_type.add(name="Ticket").field
+    fields.add(name="old", number=1, type="TYPE_INT32", label=1)
+    fields.add(name="new", number=2, type="TYPE_INT32", label=1, proto3_optional=True)
+    fields.add(name="tags", number=3, type_name="map<string, string>", label=1)
+    frame = register(server, base64.b64encode(file.SerializeToString()).decode(), schemaType="PROTOBUF")
+    tickets = outcomes("unitId: tags.u, cost: [old, new]", server, "protobuf", "where: {$type: Ticket}")
+    tagged = frame + b"\0\x1a\6\x0a\1u\x12\1a"
+    assert [events(tickets, tagged + rest)[0]["cost"] for rest in (b"\x10\7", b"\x08\5\x10\7", b"")] == [7, 5, 0]
+
+
+@pytest.mark.parametrize("form", ["json", "avro"])
+@pytest.mark.parametrize(("value", "name"), [(b"\3\0" + bytes(20), "Glue"), (bytes(8) + b"\7\2a", "Apicurio")])
+def test_other_framings_are_named(server, form, value, name):
+    assert name in outcomes("unitId: u", server, form).read(message(value)).problem
