@@ -116,18 +116,10 @@ class History:
         return before.until if before else self.span.since
 
     def shared_changes(self, candidate: str) -> list[int]:
-        """Return when control and a candidate last ran each route that was then changed alike in both."""
-        traffic = self.traffic
-        ran = traffic.variation.paired(traffic.route)
-        is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
-        is_answered = is_compared & ~traffic.is_incident & self.span.contains(traffic.last)
-
-        times = []
-        for before, after in pairwise(self._same_test(candidate)):
-            is_replaced = ran.where(partial(_plans, before)) & ~ran.where(partial(_plans, after))
-            if old := traffic.extent(is_answered & is_replaced):
-                times.append(old.until)
-        return times
+        """Return the times at which the routes of control and a candidate changed alike."""
+        steps = pairwise(self._same_test(candidate))
+        times = (self._switched_at(before, after) for before, after in steps if before.variations != after.variations)
+        return [time for time in times if time is not None]
 
     def planned_routes(self, variation: str) -> list[Route]:
         """Return a variation's routes from before shared changes, and last its present one."""
@@ -219,6 +211,17 @@ class History:
                     routes[name] = routes[name].with_values_of(version.contract.variations[name])
                 contracts.append(replace(today, variations=routes))
         return [*contracts, today]
+
+    def _switched_at(self, before: Contract, after: Contract) -> int | None:
+        """Return the time that best divides the calls of old routes from those of new ones, despite stragglers."""
+        traffic = self.traffic
+        ran = traffic.variation.paired(traffic.route)
+        answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
+        old = answers * ran.where(partial(_plans, before))
+        new = answers * ran.where(partial(_plans, after))
+
+        lead_of_old = np.cumsum(old - new)
+        return int(traffic.last[lead_of_old.argmax()]) + 1 if lead_of_old.max(initial=0) else None
 
     def _position(self, contract: Contract) -> int:
         return max(number for number, version in enumerate(self.versions) if version.contract == contract)

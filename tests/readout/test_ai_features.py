@@ -160,6 +160,7 @@ def test_a_change_that_both_variations_get_starts_a_period(start, gain, step, ed
     play.traffic(3, 3.1, edited_after, base=0.5, gain=gain, ran={"promptVersion": "p2"})
     play.edit(routes={name: {"modelRoute": model, "promptVersion": "p2"} for name, model in MODELS.items()})
     play.traffic(3.1, 3.3, 20, base=0.5, gain=gain, ran={"promptVersion": "p2"})
+    play.expose(3.3, "u1", "control")  # a server without the fix
     result = play.read()
     assert (result.next_step, len(result.periods), sum(result.units.values())) == (step, 2, 320 + edited_after)
     assert calls(result).startswith("100%")
