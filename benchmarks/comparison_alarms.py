@@ -172,7 +172,8 @@ def _main() -> None:
     print(f"| hours to a signal, median | {head}")
     for name, harmful in HARMFUL.items():
         releases = [replace(harmful, metric=metric) for metric in MARGINS]
-        hours = [np.median([hours_to_signal(each, rng) for _ in range(options.harmful)]) for each in releases]
+        count = options.harmful // 4 if harmful.per_call else options.harmful  # their looks take longer
+        hours = [np.median([hours_to_signal(each, rng) for _ in range(count)]) for each in releases]
         cells = " | ".join(f"{each:.1f}" if np.isfinite(each) else "over 48" for each in hours)
         print(f"| {name} | {cells} |", flush=True)
 

@@ -6,10 +6,10 @@ valid event. `RecordJudge` says why a record is refused.
 """
 
 from codecs import BOM_UTF8
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, islice
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
@@ -200,14 +200,16 @@ class Decoder:
                 elif fields is not None:
                     odd[row] = fields
                 structs.append(read)
-                if spelled and not fields:
-                    continue
-                alike = spellings.read_odd(texts, row + 1) if spelled else self._read_envelopes(kind, records, row + 1)
-                for read, fields in alike:
-                    if fields is not None:
-                        odd[len(structs)] = fields
-                    structs.append(read)
-                    next(rest)
+                if not spelled:
+                    for read, fields in self._read_envelopes(kind, records, row + 1):
+                        if fields is not None:
+                            odd[len(structs)] = fields
+                        structs.append(read)
+                        next(rest)
+                elif fields and (alike := spellings.read_alike(texts, row + 1, fields)):
+                    structs += alike
+                    odd |= dict.fromkeys(range(row + 1, len(structs)), fields)
+                    deque(islice(rest, len(alike)), maxlen=0)
         if reader.blank is not known:  # it learned names, for which the structs before that have no fields
             return self._read(kind, records, texts, now_us)
         return structs, refused, odd

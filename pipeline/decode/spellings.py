@@ -5,11 +5,12 @@ struct of its own. That has the producer's names, and takes any value where the 
 through the rules of `contracts.wire_forms`: 1 to 4 µs for an event, instead of 40.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from math import isnan, nan
-from typing import Any, Final, Self
+from typing import Annotated, Any, Final, Self
 
 import msgspec
 
@@ -21,7 +22,7 @@ from contracts.wire_forms import (
     FieldReader,
     Json,
     OddField,
-    as_number,
+    OddText,
     field_meant,
     is_other_kind,
     read_other,
@@ -35,6 +36,11 @@ Spelled = tuple[Struct, tuple[OddField, ...]]
 
 _MOST_SPELLINGS: Final = 4  # each one that does not fit takes 1 µs
 _MOST_FIELDS: Final = 100  # of a spelling whose values need a look; each takes 0.1 µs, even where it is absent
+
+_Decode = Callable[[Any], Struct]
+
+_WORDS: Final = Annotated[str, msgspec.Meta(pattern="[b-dg-kmpqv-xzB-DG-KMPQV-XZ]")]
+"""Text with a letter that no number or boolean has."""
 
 _ABSENT: Final = object()
 _NO_NUMBER: Final = str | list[Any] | dict[str, Any] | None
@@ -89,6 +95,7 @@ class Spellings:
         Only the odd fields that are `kept` need their own text.
         """
         self._kept = kept
+        self._skipping: dict[tuple[OddField, ...], _Decode | None] = {}
         self._kind = kind
         self._reader = reader
         self._spellings: list[Spelling] = []
@@ -106,14 +113,32 @@ class Spellings:
                 continue
         return None
 
-    def read_odd(self, texts: Sequence[bytes | None], first: int) -> Iterator[Spelled]:
-        """Read on from a row for as long as events have odd fields. The fast reader would fail at each of them."""
-        for row in range(first, len(texts)):
-            text = texts[row]
-            spelled = text and self.read(text)
-            if not spelled or not spelled[1]:
-                return
-            yield spelled
+    def read_alike(self, texts: Sequence[bytes | None], first: int, odd: tuple[OddField, ...]) -> list[Struct]:
+        """Read on from a row for as long as events are standard but for these ignored texts, such as a trace ID.
+
+        That needs no Python for each event, and saves a third of the time to decode it.
+        """
+        if odd not in self._skipping and len(self._skipping) < _MOST_FIELDS:
+            self._skipping[odd] = self._compile_skipping(odd)
+        events: list[Struct] = []
+        if decode := self._skipping.get(odd):
+            with suppress(ValueError, TypeError):  # the events before the error stay in the list
+                events.extend(map(decode, map(texts.__getitem__, range(first, len(texts)))))
+        return events
+
+    def _compile_skipping(self, odd: Sequence[OddField]) -> _Decode | None:
+        standard = self._reader.fields
+        names = {field.name for field in odd if isinstance(field, OddText)}.difference(standard, self._kept)
+        is_otherwise_standard = any(
+            names <= spelling.loose
+            and spelling.loose.isdisjoint(standard)
+            and [*spelling.names] == [*spelling.names.values()]
+            for spelling in self._spellings
+        )
+        if len(names) < len(odd) or not is_otherwise_standard or resembled(self._kind, names | standard.keys()):
+            return None
+        texts = {name: StructField(f"other_{number}", _WORDS) for number, name in enumerate(names)}
+        return msgspec.json.Decoder(define_struct({**standard, **texts})).decode
 
     def learn(self, given: Mapping[str, Json] | None) -> None:
         """Learn the spelling of an event that the model has accepted, and the names that the reader has learned."""
@@ -122,7 +147,8 @@ class Spellings:
             self._add(spelling)
         if self._spellings != before or self._compiled_for is not self._reader.fields:
             self._compiled_for = self._reader.fields
-            self._readers = [_compile(self._kind, spelling, self._reader, self._kept) for spelling in self._spellings]
+            self._skipping.clear()
+            self._readers = [_compile(self._kind, spelling, self._reader) for spelling in self._spellings]
 
     def _add(self, new: Spelling) -> None:
         if not new.loose and all(meant == name for meant, name in new.names.items()):
@@ -142,7 +168,7 @@ def _is_same(standard: Json, given: Json) -> bool:
     return standard == given and isinstance(standard, bool) == isinstance(given, bool)
 
 
-def _compile(kind: Kind, spelling: Spelling, reader: FastReader, kept: Collection[str]) -> Callable[[bytes], Spelled]:
+def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[bytes], Spelled]:
     """Return a function that reads JSON texts in a spelling, and raises ValueError for those that it cannot."""
     readers = FIELD_READERS[kind]
     renamed = set(spelling.names.values()).difference(readers)
@@ -167,7 +193,7 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader, kept: Collectio
 
     for number, name in enumerate(sorted(spelling.loose.difference(reader.fields))):
         fields[name] = StructField(f"other_{number}", Any, _ABSENT)
-        steps.append((f"other_{number}", _ignoring(kind, name, is_kept=name in kept)))
+        steps.append((f"other_{number}", _ignoring(kind, name)))
 
     decode = msgspec.json.Decoder(define_struct(fields)).decode
     if foreign := resembled(kind, fields.keys()):
@@ -211,7 +237,7 @@ def _metric(name: str, value: Json, odd: list[OddField]) -> float:
     return nan if number is None else number
 
 
-def _ignoring(kind: Kind, name: str, *, is_kept: bool) -> FieldReader:
+def _ignoring(kind: Kind, name: str) -> FieldReader:
     """Return the step for a field that is no part of the event. It often has the same text as in the event before."""
     last_text: str | None = None
     last_odd: list[OddField] = []
@@ -220,9 +246,7 @@ def _ignoring(kind: Kind, name: str, *, is_kept: bool) -> FieldReader:
         nonlocal last_text, last_odd
         if value is _ABSENT:
             return
-        # Texts such as trace IDs differ in each event, but are ignored for the same reason.
-        is_alike = last_text and (value == last_text or (not is_kept and value and type(as_number(value)) is str))
-        if not is_alike:
+        if last_text is None or value != last_text:
             found: list[OddField] = []
             if read_other(kind, name, value, found) is not None:
                 raise ValueError("a metric that the reader has not learned")

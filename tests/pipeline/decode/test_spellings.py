@@ -10,10 +10,12 @@ import pytest
 
 from contracts.dead_letters import Refusal
 from contracts.events import MODELS
+from contracts.flags import ContractBook
 from pipeline.decode import decoder as decoding
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import RecordJudge
 from tests.contracts.records import BOOK, NOON, VALID, a_record
+from tests.pipeline import lab
 from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, METRIC, SERVED, insight, record_of
 from tests.pipeline.decode.test_decode import MAX_FUTURE, check
 
@@ -199,3 +201,20 @@ def assert_same(row, verdict) -> None:
     assert dict(row["values"] or ()) == (
         {"value": event.value} if row["kind"] == "guardrail" else event.model_extra or {}
     )
+
+
+def test_a_run_of_events_with_an_ignored_text_is_read_like_single_events():
+    traces = ["b1", "b2", "b3", "b4", "1e5", "b5", "b6", "Yes", "", None, "b7", "b8", "a", "b9"]
+    for count in (4, len(traces)):
+        records = [
+            lab.arrived(offset, lab.outcome(f"u{offset}", 12, trace=trace))
+            for offset, trace in enumerate(traces[:count])
+        ]
+        records += [lab.arrived(count, None), lab.arrived(count + 1, lab.outcome("plain", 12))]
+
+        together, *singles = (
+            Decoder(ContractBook([lab.contract()]), 10_000, lab.HOUR).decode("outcome", "outcomes", batch, lab.NOON)
+            for batch in (records, *([record] for record in records))
+        )
+        assert together.events.to_pylist() == [row for single in singles for row in single.events.to_pylist()]
+        assert together.count_odd().total() == sum(single.count_odd().total() for single in singles)
