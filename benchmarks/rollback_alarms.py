@@ -1,6 +1,6 @@
 """Simulates how often healthy experiments raise a rollback signal, and how soon harm is reported.
 
-`python -m benchmarks.rollback_alarms` prints the tables in benchmarks/README.md; takes three minutes.
+`python -m benchmarks.rollback_alarms` prints the tables in benchmarks/README.md; takes 15 minutes.
 """
 
 import argparse

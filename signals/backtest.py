@@ -44,7 +44,8 @@ _OF_FLAG: Final = """
     FROM (
         FROM events
         UNION ALL BY NAME FROM open_events
-        UNION ALL BY NAME FROM unjoined WHERE reason <> 'duplicate' AND kind IS NOT NULL
+        UNION ALL BY NAME FROM unjoined
+        WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL
     )
     WHERE flag_key = {flag}
 """

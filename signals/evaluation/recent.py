@@ -18,7 +18,7 @@ MAX_EVENTS: Final = 1_000_000
 """Of a rule that compares with control. More would hardly improve it, but take CPU time at each look."""
 
 _MAX_TOTAL: Final = 5_000_000
-"""Of all rules; each event takes 50 bytes."""
+"""Of all rules; each event takes 58 bytes."""
 
 _LOW_BITS: Final = 12
 """Bits of a hash that may depend on the partition."""

@@ -17,7 +17,7 @@ from contracts.flag_files import ComparisonRule
 from signals.rules.against_control import AgainstControl
 from signals.rules.detector import SavedState, Scale, TimeRange, Watch, waited
 from signals.signal import Signal
-from signals.statistics.cohorts import LONGEST_COHORT, SHORTEST_COHORT, Sample
+from signals.statistics.cohorts import LONGEST_COHORT, SHORTEST_COHORT, Sample, z_of_shares
 from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
 from signals.statistics.rollbacks import is_abandoned, is_rolled_back
 from signals.statistics.spans import SLOW_STEP
@@ -34,6 +34,9 @@ _SETTLING: Final = 10 * MINUTE
 
 _LASTING_ERRORS: Final = 2
 """By so many standard errors, returning units may make a candidate worse by chance, on every day alike."""
+
+_CLEARLY: Final = 2
+"""The z-score from which a candidate has more values than control, or fewer."""
 
 _TABLE_DELAY: Final = 7 * DAY
 """How far a table of the warehouse may be behind."""
@@ -220,12 +223,14 @@ class _Test:
         if not metric.per_call:
             sample.values.total[is_open & (sample.values.latest > at - _SETTLING)] = np.nan
 
-        # Users choose to rate. That more of them rate the candidate must not hide its harm for a whole long window.
-        control_rate, rate = np.bincount(sample.is_candidate, has_value, 2) / np.bincount(
-            sample.is_candidate, None, 2
-        ).clip(1)
-        patience = min(metric.window_us, DAY) if rate > control_rate else metric.window_us
-        return sample.where(has_value | (sample.time > at - patience))
+        # Users choose to rate, so those who did are compared. That more of them do must not hide harm for a whole long
+        # window. But if the candidate has fewer values, it may lack just the good ones.
+        is_old = sample.time <= at - min(metric.window_us, DAY)
+        surplus = z_of_shares(has_value[is_old], sample.is_candidate[is_old])
+        if surplus < -_CLEARLY:
+            return sample
+        is_due = is_old if surplus > _CLEARLY else sample.time <= at - metric.window_us
+        return sample.where(has_value | ~is_due)
 
     def _lasting_error(self, at: int) -> float:
         """Return that of the last two periods. It changes slowly, so it is computed four times a day."""

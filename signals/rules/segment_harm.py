@@ -27,7 +27,7 @@ from signals.signal import Signal
 from signals.statistics.cohorts import NO_MARGIN, Sample
 from signals.statistics.rollbacks import is_abandoned, restarts
 from sinks.formats.arrays import Booleans, Coded, Integers, lookup
-from sinks.unit_values.observations import UNTESTED, Observations
+from sinks.unit_values.observations import EVERY_SAMPLE, UNTESTED, Observations
 from sinks.unit_values.timeline import Entries, Timeline
 
 LOOK: Final = HOUR
@@ -144,7 +144,7 @@ class SegmentHarm(AgainstControl[SegmentRule]):
     def _is_watched(self, seen: Observations) -> Booleans:
         """Return which events are of units that were ever in one of the rule's segments."""
         is_member = seen.is_exposure & (seen.label >= 0) & (seen.label < len(self.rule.segments))
-        return np.asarray(pc.is_in(seen.unit, pa.array(seen.unit[is_member])))
+        return np.asarray(pc.is_in(seen.unit, pa.array(np.append(seen.unit[is_member], EVERY_SAMPLE))))
 
 
 class _Look(NamedTuple):

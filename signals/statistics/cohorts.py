@@ -219,6 +219,15 @@ class Sample:
         return total * _group_means(size, group) + _group_means(total, group) * (1 - size)
 
 
+def z_of_shares(is_marked: Booleans, is_candidate: Booleans) -> float:
+    """Return by how many standard errors more of the candidate's units have a mark than of control's."""
+    units = np.bincount(is_candidate, minlength=2)
+    if not units.all() or not is_marked.var():
+        return 0.0
+    control, candidate = np.bincount(is_candidate, is_marked) / units
+    return float((candidate - control) / math.sqrt(is_marked.var() * (1 / units).sum()))
+
+
 def _group_means(values: Floats, group: Integers) -> Floats:
     """Return for each row the mean of its group."""
     return (np.bincount(group, values) / np.maximum(np.bincount(group), 1))[group]

@@ -114,6 +114,8 @@ def lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
     else:
         is_key = np.asarray(pc.equal(keys, key))
     places = np.flatnonzero(is_key)
+    if not len(places):
+        return pa.nulls(len(maps), values.type)
     place_of_row = np.full(len(maps), -1)
     place_of_row[row[places]] = places
     return values.take(pa.array(place_of_row, mask=place_of_row < 0))

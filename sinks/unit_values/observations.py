@@ -20,6 +20,12 @@ EXPOSED: Final = np.nan
 IGNORED: Final = np.inf
 """The value of an event that a metric does not count. It may still make another event a duplicate."""
 
+UNREADABLE_VALUE: Final = -np.inf
+"""The value of an event whose field was no number. `missing` does not stand in for it."""
+
+EVERY_SAMPLE: Final = 0
+"""The unit of an event that no selection of units may drop."""
+
 ANY_VARIATION: Final = -1
 """The variation of an event that names no flag."""
 
@@ -49,9 +55,11 @@ class Observations:
     """What the copies of an event share, or the attempts of a request; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Orders the copies of an event: its checksum, or without a flag its arrival."""
+    version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    """Of a relayed event; the highest one counts, whatever its rank. See `contracts.versions`."""
 
     def __post_init__(self) -> None:
-        for name in ("label", "key", "rank"):
+        for name in ("label", "key", "rank", "version"):
             if not len(column := getattr(self, name)):
                 setattr(self, name, np.zeros(len(self.time), column.dtype))
 

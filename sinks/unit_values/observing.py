@@ -12,15 +12,18 @@ from contracts.aggregates import traits
 from contracts.conditions import OF_GUARDRAILS
 from contracts.flags import Contract, Metric, Ratio
 from contracts.placement import unit_hashes
+from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
 from sinks.formats.arrays import Booleans, Coded, Integers, as_array, entries, lookup, meet, times
 from sinks.unit_values.eligibility import find_excluded, is_other_unit
 from sinks.unit_values.observations import (
     ANY_VARIATION,
+    EVERY_SAMPLE,
     EXCLUDED,
     EXPOSED,
     HASHES,
     IGNORED,
     OFFLINE,
+    UNREADABLE_VALUE,
     UNTESTED,
     Floats,
     Observations,
@@ -106,11 +109,14 @@ def observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Tabl
 
         rows = replace(observe_rows(contract, read), value=_read_values(part, read), key=duplicate_keys(read))
         rows.label[:] = number
+        rows.key = hash_rows(rows.unit, rows.key + has_flag)
+        rows.version = _integers(lookup(read["values"], VERSION))
         if has_flag:
             rows.rank = _integers(read["checksum"])
             rows = rows.at(rows.variation >= 0)
         else:
             rows.rank = _integers(read["generation"]) << _GENERATION_SHIFT | _integers(read["offset"])
+            rows = _as_versions(rows, read) if rows.version.any() else rows
         parts.append(rows)
     return together(parts)
 
@@ -165,18 +171,41 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
     return np.where(array.is_valid(), hashes, 0)
 
 
+def _as_versions(rows: Observations, events: pa.Table) -> Observations:
+    """Return events without a flag such that the latest version of each ranks first, and no deletion counts."""
+    sequence = lookup(events["values"], SEQUENCE)
+    is_change = np.asarray(sequence.is_valid())
+    is_deleted = np.asarray(lookup(events["values"], DELETED).is_valid())
+
+    # The ID of a table's row holds across units. Under its unit's key, a change replaces what came without a version.
+    replacing = replace(rows, value=np.full(len(rows), IGNORED)).at(is_change)
+    versions = replace(
+        rows,
+        unit=np.where(is_deleted, EVERY_SAMPLE, rows.unit),
+        value=np.where(is_deleted, IGNORED, rows.value),
+        key=np.where(is_change, hash_texts(events["event_id"]), rows.key),
+        rank=np.select([is_change, rows.version > 0], [-_integers(sequence), -rows.rank], rows.rank),
+    )
+    return together([versions, replacing])
+
+
 def _read_values(metric: Metric, events: pa.Table) -> Floats:
     values = np.ones(len(events))
     if metric.field is not None:
         values = lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
 
-    counts = values != IGNORED
+    if not traits(metric.aggregate).reads_values:
+        values = np.where(values == IGNORED, IGNORED, 1.0)
+    if metric.field is not None and metric.missing is not None:
+        values = np.where(lookup(events["values"], UNREADABLE + metric.field).is_valid(), UNREADABLE_VALUE, values)
+
+    counts = np.ones(len(events), bool)
     for condition in metric.where:
         if metric.reads == "guardrail" and condition.field in OF_GUARDRAILS:
             counts &= Coded.of(events[condition.field]).where(condition.matches)
         else:
             counts &= meet([condition], events)
-    return np.where(counts, values if traits(metric.aggregate).reads_values else 1.0, IGNORED)
+    return np.where(counts, values, IGNORED)
 
 
 def _hash_maps(maps: pa.ChunkedArray) -> Integers:
@@ -187,7 +216,7 @@ def _hash_maps(maps: pa.ChunkedArray) -> Integers:
     return hashes
 
 
-def _integers(column: pa.ChunkedArray) -> Integers:
+def _integers(column: pa.ChunkedArray | pa.Array) -> Integers:
     return np.asarray(column.fill_null(0), np.int64)
 
 

@@ -14,11 +14,11 @@ WITH exposures AS (
   )
   QUALIFY {{ metrics.is_first_copy(contract.window_us) }}
 ), readings_{{ loop.index }} AS (  -- those that count, each beside the exposure before it
-  SELECT events.*, coalesce(named, exposures.variation) AS served
+  SELECT events.* REPLACE (nullif(m0, 'NaN') AS m0), coalesce(named, exposures.variation) AS served
   FROM events_{{ loop.index }} AS events
   ASOF LEFT JOIN (SELECT * RENAME (event_time AS exposed_at) FROM exposures) AS exposures
     ON exposures.unit_id = events.unit_id AND exposed_at <= event_time + {{ span(EARLINESS) }}
-  WHERE isfinite(m0) AND event_time < '{{ time(question.known_until) }}'
+  WHERE (isfinite(m0){{ " OR isnan(m0) AND m0_unreadable" if source.columns[0].unreadable_mark }}) AND event_time < '{{ time(question.known_until) }}'
   {% if question.units == "outcomes" %}
     AND if(event_time < exposed_at + {{ span(lookback) }},
       (is_offline OR NOT is_excluded) AND event_time < exposed_at + {{ span(metric.window_us) }}, named IS NOT NULL)
@@ -61,9 +61,10 @@ WITH exposures AS (
 {% endif %}
 {% for column in sources | map(attribute="columns") | map("first") %}
 {% set part = column.metric %}
+{% set missing = "if(bool_or(m0_unreadable), NULL, %r)" % part.missing if column.unreadable_mark else part.missing %}
 {% set value = column.counted if part.per_call else column.aggregate %}
 ), values_{{ loop.index }} AS (  -- a row is a {{ "call" if part.per_call else "unit" }}
-  SELECT variation, entries.unit_id, {{ value if part.missing is none else "coalesce(%s, %r)" % (value, part.missing) }} AS value
+  SELECT variation, entries.unit_id, {{ value if part.missing is none else "coalesce(%s, %s)" % (value, missing) }} AS value
   FROM entries
   LEFT JOIN readings_{{ loop.index }} AS readings ON readings.unit_id = entries.unit_id
   {% if question.units == "outcomes" %}

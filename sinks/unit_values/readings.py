@@ -11,7 +11,7 @@ import numpy.typing as npt
 from contracts.flags import Metric, Ratio
 from sinks.formats.arrays import Booleans, Integers, is_first, is_shared
 from sinks.unit_values.aggregating import aggregate_ranges, as_counted
-from sinks.unit_values.observations import ANY_VARIATION, IGNORED, Floats, Observations, hash_rows
+from sinks.unit_values.observations import ANY_VARIATION, IGNORED, UNREADABLE_VALUE, Floats, Observations, hash_rows
 
 _BY_UNIT: Final = ("total", "size", "start", "latest")
 
@@ -87,6 +87,15 @@ class Readings:
 
     metric: Metric
     rows: Observations
+    unreadable: "Readings | None" = None
+
+    @classmethod
+    def of(cls, metric: Metric, rows: Observations) -> Self:
+        """Set the rows apart whose value could not be read."""
+        is_unreadable = rows.value == UNREADABLE_VALUE
+        return cls(
+            metric, rows.at(~is_unreadable), cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
+        )
 
     def find(self, unit: Integers, time: Integers | int) -> Integers:
         """Return the row of each unit's first reading from a time on."""
@@ -101,6 +110,8 @@ class Readings:
         value = aggregate_ranges(metric, self._values, start, stop)
         if metric.missing is not None:
             value[stop == start] = metric.missing
+        if self.unreadable:
+            value[(stop == start) & (self.unreadable.find(unit, until) > self.unreadable.find(unit, since))] = np.nan
         size = (stop - start).astype(float) if metric.per_call else np.ones(len(unit))
 
         latest = np.zeros(len(unit), np.int64)
@@ -124,16 +135,18 @@ class Readings:
 def each_once(readings: Observations, within: int) -> Observations:
     """Return the readings that count, without duplicates, in order of unit, time and checksum.
 
-    Of the copies of an event, the earliest counts; without a flag, the first by rank. A row that is `within` µs or more
-    apart from the one before is another event, as it is for the join.
+    Of the copies of an event, the highest version counts; then the earliest, or without a flag the first by rank. A row
+    that is `within` µs or more apart from the one before is another event, as it is for the join.
     """
     has_flag = readings.variation != ANY_VARIATION
-    key = hash_rows(readings.unit, readings.key, has_flag.astype(np.int64))
     rows = np.flatnonzero(readings.key)
-    rows = rows[np.argsort(key[rows])]
-    rows = rows[is_shared(key[rows])]
-    rows = rows[np.lexsort((readings.rank[rows], readings.time[rows] * has_flag[rows], key[rows]))]
-    is_copy = ~is_first(key[rows]) & (np.abs(np.diff(readings.time[rows], prepend=0)) < within)
+    rows = rows[np.argsort(readings.key[rows])]
+    rows = rows[is_shared(readings.key[rows])]
+    copies = readings.at(rows)
+    rows = rows[np.lexsort((-rows, copies.rank, copies.time * has_flag[rows], -copies.version, copies.key))]
+    is_near = np.abs(np.diff(readings.time[rows], prepend=0)) < within
+    is_replaced = (np.roll(readings.version[rows], 1) > 0) & ~has_flag[rows]
+    is_copy = ~is_first(readings.key[rows]) & (is_near | is_replaced)
 
     counts = readings.value != IGNORED
     counts[rows[is_copy]] = False

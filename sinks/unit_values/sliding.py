@@ -98,10 +98,10 @@ class SlidingUnits:
         enters = first_slot + _next_window(limits, events.time)
         leaves = first_slot + _next_window(limits, events.time + length)
         changes = [enters, leaves]
-        if self.enter_at_exposure:
-            start = self.readings.find(events.unit[is_new], int(ends[0]))
-            owner, rows = expand_ranges(start, self.readings.find(events.unit[is_new], int(ends[-1])) - start)
-            changes.append(owner * slots + _next_window(ends, self.readings.rows.time[rows]))
+        for readings in filter(None, [self.readings, self.readings.unreadable]) if self.enter_at_exposure else ():
+            start = readings.find(events.unit[is_new], int(ends[0]))
+            owner, rows = expand_ranges(start, readings.find(events.unit[is_new], int(ends[-1])) - start)
+            changes.append(owner * slots + _next_window(ends, readings.rows.time[rows]))
         slot = np.sort(np.concatenate(changes))
         slot = slot[is_first(slot)]
 

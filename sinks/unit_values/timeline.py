@@ -49,7 +49,7 @@ class Timeline:
     def readings(self) -> Sequence[Readings]:
         """Those that count for entries. A unit keeps the events of every variation that it was exposed to."""
         kept = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct]
-        return [*map(Readings, self.metric.parts, kept)]
+        return [*map(Readings.of, self.metric.parts, kept)]
 
     def values(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
         """Return the values of some entries by their readings before a time."""

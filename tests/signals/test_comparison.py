@@ -58,8 +58,9 @@ def test_harm_is_found_after_five_healthy_days():
         Release(bad_delay=0.01),
         Release("cost", bad_delay=0.01),
         Release(harm=-4),
+        Release("latency", good_delay=12),
     ],
-    ids=["outage", "slow outage", "late successes", "late failures", "early failures", "early costs", "better"],
+    ids=["outage", "slow outage", "late successes", "late failures", "early failures", "early costs", "better", "lost"],
 )
 def test_a_candidate_that_is_no_worse_stays(release):
     assert not fires(release, rng(), 7 * DAY if release.has_outage else DAY)
@@ -115,7 +116,7 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
         (9 * MINUTE, 3, 1, EXPOSED),
     ]
     seen = Observations(*map(np.array, zip(*rows, strict=True)))
-    seen.key = seen.time
+    seen.key = seen.time + seen.unit
     detector = detector_of("cost")
     np.testing.assert_equal(values_at(2 * DAY, seen, detector.metric), [3, np.nan])
     [watch] = detector.watch(seen, TimeRange(10 * MINUTE, 20 * MINUTE))

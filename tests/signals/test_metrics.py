@@ -140,7 +140,7 @@ def test_failures_of_twenty_large_accounts_fire():
     assert fired("", FAILURES, requests) == ["failures"]
 
 
-USERS = Release("cost", returning=1, regulars=2_000, per_call=True, per_minute=2)
+USERS = Release("cost", returning=1, regulars=1_000, per_call=True, per_minute=4)
 
 
 def test_harm_to_returning_users_is_found_long_before_their_window_ends():

@@ -80,7 +80,7 @@ def test_the_surprise_is_the_logarithm_of_the_binomial_tail(units: int, affected
 def test_the_order_of_events_of_one_time_favours_no_value(values):
     unit = np.repeat(np.arange(2_000), 4)
     copies = Observations(np.full(8_000, STEP), unit, np.full(8_000, ANY_VARIATION), np.tile(values, 4_000))
-    copies.key = np.tile([1, 2], 4_000)
+    copies.key = 2 * unit + np.tile([1, 2], 4_000)
     seen = each_once(copies, STEP)
     assert len(seen) == 4_000
     assert 0.45 < np.mean(seen.value[1::2] == values[1]) < 0.55

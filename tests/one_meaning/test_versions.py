@@ -1,0 +1,46 @@
+"""Versions, deletions and unreadable values of the relay mean the same to rules as to the readout."""
+
+from contracts.durations import DAY, HOUR
+from contracts.times import to_microseconds
+from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
+from signals.backtest import read_history
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from tests.readout.releases import BEGIN, MINUTE, Play, metric
+
+OUTCOMES = [
+    ("updated", None, "a", {"v": 1_000}),
+    ("updated", None, "a", {"v": 1, VERSION: 5, SEQUENCE: 2}),
+    ("updated", None, "a", {"v": 2_000, VERSION: 5, SEQUENCE: 1}),
+    ("deleted", None, "b", {"v": 4_000, VERSION: 5, SEQUENCE: 3}),
+    (DELETED, None, "b", {DELETED: 1, VERSION: 6, SEQUENCE: 4}),
+    ("retried", "candidate", "c", {"v": 8_000}),
+    ("retried", "candidate", "c", {"v": 8, VERSION: 7}),
+    ("unreadable", None, "d", {f"{UNREADABLE}v": 1}),
+]
+
+
+def test_rules_their_queries_and_the_readout_count_the_last_versions(tmp_path):
+    rules = {
+        "threshold": {"metric": "m", "above": 9, "window": "2h"},
+        "worse": {"metric": "m", "worseBy": 1},
+        "segment": {"metric": "m", "worseBy": 1, "attribute": "plan", "segments": ["team"]},
+    }
+    metrics = {"m": metric("v", "mean", "sum", "decrease", missing=0)}
+    play = Play(tmp_path, metrics=metrics, primaryMetric="m", guardrailMetrics=[], rollbackWhen=rules)
+    for unit in ("updated", "deleted", "retried", "unreadable"):
+        play.expose(0, unit, "candidate", attributes={"plan": "team"})
+    for unit, variation, event_id, values in OUTCOMES:
+        play.send("outcomes", MINUTE, unit, variation, event="done", eventId=event_id, **values)
+    play.expose(0, "other", "control")
+    play.expose(1, "later", "control")
+    play.work()
+    assert play.ask("SELECT count(m), avg(m) FROM comparison_route WHERE variation = 'candidate'") == [(3, 3)]
+
+    start, detectors = to_microseconds(BEGIN), detectors_of(play.contract())
+    history = read_history(tmp_path, detectors, play.contract().version, 0, start + DAY)
+    for detector in detectors:
+        watches = detector.watch(history.seen[detector.name], TimeRange(start, start + 2 * HOUR))
+        signal = next(watch for watch in watches if watch.variation == "candidate").signal(-1)
+        assert signal.evidence.numbers["mean" if detector.kind == "metric" else "value"] == 3
+        assert play.ask(detector.query(signal))[0] == ("candidate", 3, 3)
