@@ -31,6 +31,7 @@ _GROUPS: Final = {
     },
     "Decide on a release": {
         "contracts": Listed("cli.contracts", "contracts_app", "Check and compare flag files, print JSON Schemas."),
+        "gate": Listed("cli.gate", "gate", "Judge an offline evaluation before any traffic."),
         "plan": Listed("cli.plan", "plan", "Estimate the sample size and duration of a test."),
         "readout": Listed("cli.readout", "readout", "Say whether to expand, continue, pause or roll back."),
         "serve": Listed("cli.serve", "serve", "Serve readouts, signals and runbooks as web pages."),

@@ -375,6 +375,13 @@ class RollbackAction(_Block):
     aftercare: Text | None = Field(None, description="What to do afterwards.")
 
 
+class GateScore(_Block):
+    """A score of the offline evaluation, by the name of its column."""
+
+    goal: Goal = Field(description="Which direction is better: `increase` or `decrease`.")
+    margin: MarginField = Field(description="How much worse than control it may be, as for a metric.")
+
+
 class Experiment(_Block):
     """What is measured, for how long, who decides, and what stops it."""
 
@@ -387,6 +394,9 @@ class Experiment(_Block):
         description="Day of the decision, such as `2026-06-29`. If it is fixed in advance, it gets a final analysis.",
     )
     cleanup: Text | None = Field(None, description="What is removed after the decision.")
+    offline_gate: dict[Name, GateScore] = Field(
+        default_factory=dict, description="The scores that `evidence gate` judges before any traffic."
+    )
     states: tuple[StateEntry, ...] = Field((), description="When the experiment enters each state.")
     control: VariationName | None = Field(
         None, description="The variation that the others are compared with. Without it, the one named `control`."

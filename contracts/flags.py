@@ -21,6 +21,7 @@ from contracts.flag_files import (
     Experiment,
     Flag,
     FlagFile,
+    GateScore,
     Goal,
     MetricDefinition,
     MetricKind,
@@ -33,6 +34,7 @@ from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
 from contracts.models import pattern_of
 from contracts.route_settings import read_settings, step_models
+from contracts.times import LATEST
 from contracts.wire_forms import as_text
 from contracts.yaml_lines import read_yaml
 
@@ -283,6 +285,23 @@ class Contract:
     def metric(self, name: str) -> Metric | Ratio:
         """Return the metric with this name; one that a rule names is there."""
         return next(metric for metric in self.all_metrics if metric.name == name)
+
+    @property
+    def offline_gate(self) -> Mapping[str, GateScore]:
+        return self.experiment.offline_gate if self.experiment else {}
+
+    @property
+    def candidates(self) -> list[str]:
+        """The variations besides control and the target of a rollback."""
+        rollback = self.flag.rollback
+        established = {self.control, rollback.default_variation if rollback else None}
+        return [name for name in self.variations if name not in established]
+
+    @property
+    def live_since(self) -> int:
+        """When the first state begins in which users may get a candidate, in µs; 0 for a flag without states."""
+        live = (since for state, since in self.states if state != "offline")
+        return next(live, LATEST) if self.states else 0
 
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""

@@ -11,6 +11,7 @@ from typing import Final
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
+from readout.gate.results import GATES, directory_of
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import newest_manifests
@@ -27,7 +28,7 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Its flag file and signals, and the lake's deletions and gaps."""
+    """Its flag file, signals and gate results, and the lake's deletions and gaps."""
     records: Mapping[Hashable, int]
     """How many there are of each sort, about."""
 
@@ -54,11 +55,13 @@ class InputsReader:
         gaps = sum(len(manifest.gaps) for manifest in manifests)
         records = _count_records(manifests)
         signals = self._read_signals()
+        gate_results = self._storage.list(GATES)
 
         inputs = {}
         for contract in contracts:
             flag = contract.flag_key
-            state = contract.version, contract.state_at(now), frozenset(signals[flag]), deleted_at, gaps
+            gates = sum(name.startswith(directory_of(flag)) for name in gate_results)
+            state = contract.version, contract.state_at(now), frozenset(signals[flag]), gates, deleted_at, gaps
             inputs[flag] = ReadoutInputs(now, state, records[flag] + records[None])
         return inputs
 

@@ -101,6 +101,11 @@ def rounded(value: float) -> float:
     return float(f"{value:.10g}")
 
 
+def finite(value: float | None) -> float | None:
+    """Return a rounded number; None in place of one that JSON does not have."""
+    return rounded(value) if value is not None and math.isfinite(value) else None
+
+
 def shortlist(names: Sequence[str]) -> str:
     """Return names as in a sentence, of a long list the first ones; nothing without any."""
     shown = names if len(names) <= _MOST + 1 else [*names[:_MOST], f"{len(names) - _MOST} more"]

@@ -15,8 +15,10 @@ from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.assessment import assess
 from readout.format import listed, rounded, to_second
+from readout.gate.results import current_results
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, INCIDENTS, Losses, Observed, SignalSeen, ordered
 from readout.observing import records, timeline
+from readout.observing.early_traffic import find_early_traffic
 from readout.observing.preregistration import find_chosen_later, find_planned_end
 from readout.observing.query import analyst_query
 from readout.observing.relay import with_relay_losses
@@ -93,7 +95,9 @@ def observe_on(  # noqa: PLR0913 - those of `observe`
         add_tables(connection, location_of(lake), tables)
     progress("Reading traffic", None)
     history = History.read(connection, flag_key, experiment, newer)
-    return _observe(connection, history, _read_context(lake, flag_key), now, progress)
+    observed = _observe(connection, history, _read_context(lake, flag_key), now, progress)
+    gates = current_results(open_storage(str(lake)), history.contract)
+    return replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
 
 
 def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:

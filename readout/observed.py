@@ -7,7 +7,7 @@ from typing import Final, Literal, get_args
 
 from contracts.comparison import Arm
 from contracts.flags import Contract, Metric, Ratio, Role, Route
-from readout.result import ExperimentRow, PeriodRow, Timeline, TraceRow
+from readout.result import ExperimentRow, GateResult, PeriodRow, Timeline, TraceRow
 from sinks.imports import ImportFindings
 from sinks.population.cohort import Both
 from sinks.population.history import Phase
@@ -274,6 +274,17 @@ class Losses:
     """By metric: how many of those it may lack."""
 
 
+@dataclass(frozen=True, slots=True)
+class EarlyTraffic:
+    """A candidate's exposures before the first live state."""
+
+    variation: str
+    exposures: int
+    last: datetime
+    is_recent: bool
+    """Whether the last one is from the flag's last day of traffic."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observed:
     """The state of a release at a time."""
@@ -318,6 +329,8 @@ class Observed:
     """What the import left open, if the test was read from files. It gains no units then."""
     traces: Sequence[TraceRow] = ()
     """Examples for the metrics that are worse."""
+    gates: Sequence[GateResult] = ()
+    early_traffic: Sequence[EarlyTraffic] = ()
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
 

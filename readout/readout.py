@@ -17,6 +17,7 @@ from readout.assessment import Assessment, assess, state_of
 from readout.checks import check_rows, graded
 from readout.decision import PROPOSALS, advise, most_urgent, prove
 from readout.format import to_second
+from readout.gate.first_step import FirstStep, describe_past, first_step
 from readout.observed import Observed, ordered
 from readout.proofs.evidence import describe_dominants, describe_gaps, describe_responses
 from readout.proofs.hidden_harm import harm_row
@@ -30,6 +31,8 @@ def readout(observed: Observed) -> Readout:
     contract = load_contract(observed.contract, f"{observed.flag_key}.yaml")
     contract = replace(contract, variations=observed.routes or contract.variations)
     outline = _outline(contract, observed)
+    if to_microseconds(observed.as_of) < contract.live_since and outline.missing:
+        return _before_traffic(outline, first_step(contract, observed))
     if outline.missing or contract.control is None:
         return outline
 
@@ -65,10 +68,26 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
         question=STAGES[state_of(contract, observed)].question,
         next_step="pause" if is_held else None,
         next_steps={},
-        notes=observed.notes,
+        notes=[*observed.notes, *describe_past(contract, observed)],
+        gates=observed.gates,
         timeline=observed.timeline,
         experiments=observed.experiments,
         imported=observed.imported,
+    )
+
+
+def _before_traffic(outline: Readout, first: FirstStep) -> Readout:
+    if not first.reason:
+        return outline
+    next_step = most_urgent([outline.next_step, *first.steps.values()])
+    return msgspec.structs.replace(
+        outline,
+        question="Is the candidate good enough for production traffic?",
+        missing=first.reason,
+        next_step=next_step,
+        next_steps=first.steps,
+        proposal=PROPOSALS.get(next_step),
+        proposals={name: PROPOSALS.get(step) for name, step in first.steps.items()},
     )
 
 

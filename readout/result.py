@@ -27,12 +27,16 @@ NextStep = Literal[
     "expand",
     "start_test",
     "start_canary",
+    "start_internal",
     "continue",
     "exclude_segment",
     "pause",
     "roll_back",
 ]
 """Of several candidates, the one with the last of these gives the headline."""
+
+GateStatus = Literal["passed", "worse", "open", "outdated"]
+"""A result is `outdated` once a route, a score or a margin has changed."""
 
 ProofName = Literal["assignment", "execution", "evidence", "control"]
 ProofStatus = Literal["shown", "not_shown", "broken"]
@@ -201,15 +205,12 @@ class EffectRow(Struct, frozen=True, kw_only=True):
     """What the values are in, such as `ms` or `USD`; null if that is unknown."""
 
 
-class MetricRow(EffectRow, frozen=True, kw_only=True):
-    """The same for all units, with what a decision needs besides."""
+class MarginRow(EffectRow, frozen=True, kw_only=True):
+    """The same with its margin and its units: a row of the readout's table."""
 
     value: float | None
     margin: str
     """How much worse it may be, as a flag file has it."""
-    margin_is_default: bool
-    could_lose: float | None
-    """How much worse it could still be: a share of control if the margin is one, else in the metric's unit."""
     control_units: int
     """Units of control whose window of the metric has ended."""
     units: int
@@ -217,6 +218,20 @@ class MetricRow(EffectRow, frozen=True, kw_only=True):
     control_known: float
     """Share of these units that have a value."""
     known: float
+
+    @property
+    def allowed(self) -> Margin:
+        """The margin as a number; 0 where control has 0 and the flag file names none."""
+        is_relative = self.margin.endswith("%")
+        return Margin(float(self.margin.rstrip("%")) / (100 if is_relative else 1), is_relative)
+
+
+class MetricRow(MarginRow, frozen=True, kw_only=True):
+    """A metric of all units, with what a decision needs besides."""
+
+    margin_is_default: bool
+    could_lose: float | None
+    """How much worse it could still be: a share of control if the margin is one, else in the metric's unit."""
     window: float
     """Seconds from a unit's first exposure until its value is known."""
     unit: str | None
@@ -241,12 +256,6 @@ class MetricRow(EffectRow, frozen=True, kw_only=True):
     """Why it has its verdict: `interval`, or what overrules that, such as `shortfall`, `too_few` or `dominant`."""
     units_needed: int | None = None
     """For an open metric of an imported test: the units of both variations that it would have needed."""
-
-    @property
-    def allowed(self) -> Margin:
-        """The margin as a number; 0 where control has 0 and the flag file names none."""
-        is_relative = self.margin.endswith("%")
-        return Margin(float(self.margin.rstrip("%")) / (100 if is_relative else 1), is_relative)
 
 
 class SegmentRow(EffectRow, frozen=True, kw_only=True):
@@ -324,6 +333,43 @@ class Routes(Struct, frozen=True):
     variations: Mapping[str, Route]
 
 
+class ScoreRow(MarginRow, frozen=True, kw_only=True):
+    """A score of the offline gate; its units are the cases."""
+
+    incomplete_cases: int
+    """Those with an error, or without a result of one variation."""
+    cases_needed: int | None
+    """For an open score: about how many cases would settle it."""
+
+
+class CaseRow(Struct, frozen=True):
+    """A case that got worse; a value is null after an error."""
+
+    name: str
+    """Of the score."""
+    case: str
+    control_value: float | None
+    value: float | None
+
+
+class GateResult(Struct, frozen=True):
+    """How a candidate did in the offline gate."""
+
+    flag_key: str
+    variation: str
+    control: str
+    status: GateStatus
+    at: datetime
+    routes: Mapping[str, Mapping[str, str]]
+    """Those of both variations, for which it holds."""
+    scores: Sequence[ScoreRow]
+    worst_cases: Sequence[CaseRow] = ()
+
+    @property
+    def cases(self) -> int:
+        return self.scores[0].units
+
+
 class Readout(Struct, frozen=True, kw_only=True):
     """The readout of a flag that has nothing to compare yet; `missing` says why."""
 
@@ -350,6 +396,7 @@ class Readout(Struct, frozen=True, kw_only=True):
     experiments: Sequence[ExperimentRow]
     imported: ImportFindings | None = None
     """For a test that was read from files: what the import left open."""
+    gates: Sequence[GateResult] = ()
 
 
 class FullReadout(Readout, frozen=True, kw_only=True):

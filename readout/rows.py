@@ -1,10 +1,9 @@
 """Turns judgements into the rows of a readout. Numbers are rounded here, and nothing is decided from them."""
 
-import math
 from typing import Any
 
 from contracts.flags import Metric, Ratio
-from readout.format import rounded, to_second
+from readout.format import finite, rounded, to_second
 from readout.observed import MetricSeen, Sample, Segment
 from readout.result import EffectRow, MetricRow, SegmentRow
 from readout.statistics import Interval
@@ -40,7 +39,7 @@ def metric_row(
         value=_value(candidate),
         margin=str(metric.margin or comparison.margin),
         margin_is_default=metric.margin is None,
-        could_lose=_finite(comparison.loss),
+        could_lose=finite(comparison.loss),
         control_units=control.units,
         units=candidate.units,
         control_known=rounded(control.known),
@@ -72,12 +71,8 @@ def _cells(metric: Metric | Ratio, variation: str, judgement: Judgement) -> dict
 
 
 def _figures(interval: Interval | None) -> list[float | None]:
-    return [*map(_finite, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
+    return [*map(finite, (interval.estimate, interval.low, interval.high))] if interval else [None] * 3
 
 
 def _value(sample: Sample) -> float | None:
-    return _finite(sample.arm.value) if sample.arm else None
-
-
-def _finite(value: float | None) -> float | None:
-    return rounded(value) if value is not None and math.isfinite(value) else None
+    return finite(sample.arm.value) if sample.arm else None

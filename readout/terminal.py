@@ -1,8 +1,9 @@
 """The readout on a terminal: short enough that the proposal stays on the screen. The page has the rest."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import groupby
-from typing import Final
+from typing import Final, NamedTuple
 
 from rich import box
 from rich.console import Console, Group, RenderableType
@@ -10,10 +11,11 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from contracts.text import safe
+from contracts.text import safe, shortened
 from readout import words
 from readout.format import address_of, change, day, interval, label, measured, moment, plain
-from readout.result import FullReadout, MetricRow, Readout
+from readout.gate import words as gate_words
+from readout.result import FullReadout, GateResult, MarginRow, MetricRow, Readout
 from readout.web.charts import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
@@ -28,6 +30,13 @@ _WIDTHS: Final = {
 Bars have odd numbers: the middle is no change.
 """
 _ANY: Final = 10_000  # a width in which every table fits
+_CASE_LENGTH: Final = 60
+
+
+class _Line(NamedTuple):
+    row: MarginRow
+    note: str
+    verdict: str
 
 
 def rendered(readout: Readout, width: int, trace_url: str | None = None) -> RenderableType:
@@ -54,9 +63,20 @@ def rendered(readout: Readout, width: int, trace_url: str | None = None) -> Rend
         parts.append(Padding(table, (1, 0, 0, 0)))
     if isinstance(readout, FullReadout):
         parts += [Padding(each, (1, 0, 0, 0)) for each in (*_body(readout, width), *_traces(readout, trace_url))]
+    else:
+        current = [result for result in readout.gates if result.status != "outdated"]
+        parts += [Padding(each, (1, 0, 0, 0)) for result in current for each in _scores(result, width)]
     if remarks := words.remarks(readout):
         parts.append(Padding(Text("\n".join(map(safe, remarks))), (1, 0, 0, 0)))
     return Group(*parts, Padding(_decision(readout), (1, 0)))
+
+
+def rendered_gate(result: GateResult, width: int) -> RenderableType:
+    """Return the result of an offline gate, in the same form."""
+    title = Text.assemble((result.flag_key, "bold"), f"  {result.cases:,} cases\n")
+    verdict = Text(gate_words.headline(result), "bold underline"), Text(safe(gate_words.summary(result)))
+    tables = [Padding(each, (1, 0, 0, 0)) for each in (*_scores(result, width), *_worst_cases(result))]
+    return Group(title, *verdict, *tables, Text())
 
 
 def framed(*columns: str) -> Table:
@@ -80,18 +100,47 @@ def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
         yield table
     if notes := words.margins(readout):
         yield Text(" ".join(notes), "dim")
-    scale = MarginScale(readout, readout.metrics)
-    for length, names in _WIDTHS[several][-1:] if words.is_guessed(readout) else _WIDTHS[several]:
-        table = (_several if several else _single)(readout, scale, length)
+    scale = MarginScale(readout.metrics, readout.metrics)
+    if several:
+        build = partial(_several, readout, scale)
+    else:
+        lines = [_Line(row, words.notes(row), words.verdict(readout, row)) for row in readout.metrics]
+        build = partial(_single, readout.control, lines, scale)
+    yield from _fitted(build, _WIDTHS[several][-1:] if words.is_guessed(readout) else _WIDTHS[several], width)
+    yield _proofs(readout)
+
+
+def _fitted(build: Callable[[int], Table], widths: Sequence[tuple[int, int]], width: int) -> Iterator[RenderableType]:
+    """Yield the table with the longest bars that fit, and its key."""
+    for length, names in widths:
+        table = build(length)
         table.columns[0].max_width = names
-        if length < _WIDTHS[several][0][0]:
+        if length < _WIDTHS[False][0][0]:
             table.padding = (0, 1, 0, 0)  # closer columns
         if Console(width=_ANY).measure(table).maximum <= width:
             break
     yield table
     if length:
         yield Text("│ is no change, ╎ the worst that is allowed.", "dim")
-    yield _proofs(readout)
+
+
+def _scores(result: GateResult, width: int) -> Iterator[RenderableType]:
+    lines = [_Line(row, f"margin {row.margin}", words.VERDICTS[row.verdict]) for row in result.scores]
+    build = partial(_single, result.control, lines, MarginScale(result.scores, result.scores))
+    return _fitted(build, _WIDTHS[False], width)
+
+
+def _worst_cases(result: GateResult) -> Iterator[Table]:
+    for row in result.scores:
+        table = framed(f"Worst cases: {plain(row.name)}", result.control, result.variation)
+        for case in result.worst_cases:
+            if case.name == row.name:
+                values = (
+                    "no result" if each is None else measured(each, row) for each in (case.control_value, case.value)
+                )
+                table.add_row(Text(shortened(safe(case.case), _CASE_LENGTH)), *values)
+        if table.rows:
+            yield table
 
 
 def _proofs(readout: FullReadout) -> Table:
@@ -116,18 +165,18 @@ def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
         yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
 
-def _single(readout: FullReadout, scale: MarginScale, length: int) -> Table:
+def _single(control: str, lines: Sequence[_Line], scale: MarginScale, length: int) -> Table:
     """Return the metrics beside control, two lines each: the figures, and what they rest on."""
-    table = framed("", readout.control, next(iter(readout.proposals)))
+    table = framed("", control, lines[0].row.variation)
     _add_bars(table, length)
-    for row in readout.metrics:
+    for row, note, verdict in lines:
         table.add_row(
-            _two(label(row.name, row.quantile), words.notes(row)),
+            _two(label(row.name, row.quantile), note),
             _two(measured(row.control_value, row), words.units(row.control_units, row.control_known)),
             _two(measured(row.value, row), words.units(row.units, row.known)),
             *_drawn(row, scale, length),
             _two(change(row), interval(row)),
-            _verdict(readout, row),
+            Text(verdict, _STYLES.get(row.verdict, "dim")),
         )
     return table
 
@@ -163,7 +212,7 @@ def _verdict(readout: FullReadout, row: MetricRow) -> Text:
     return Text(words.verdict(readout, row), _STYLES.get(row.verdict, "dim"))
 
 
-def _drawn(row: MetricRow, scale: MarginScale, length: int) -> Iterator[Text]:
+def _drawn(row: MarginRow, scale: MarginScale, length: int) -> Iterator[Text]:
     """Draw an interval over the lines of no change and of the margin; yield nothing if there is no space for it."""
     if not length:
         return
@@ -194,6 +243,8 @@ def _decision(readout: Readout) -> Table:
         "Decides": (decision.owner or "nobody named") + (f", by {day(decision.date)}" if decision.date else ""),
         "To stop": decision.stop or "not written in the flag file (rollbackAction.immediate)",
     }
+    if readout.gates:
+        rows["Offline gate"] = "; ".join(f"{each.variation}: {each.status}, {day(each.at)}" for each in readout.gates)
     if others := [each.key for each in readout.experiments if each.key != readout.experiment_key]:
         rows["Other experiments"] = f"{', '.join(others)} (--experiment KEY)"
     if isinstance(readout, FullReadout):

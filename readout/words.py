@@ -78,7 +78,7 @@ def extent(readout: Readout) -> str:
 def headline(readout: Readout) -> str:
     """Return the next step in one short sentence."""
     if not isinstance(readout, FullReadout):
-        return "Pause the rollout" if readout.next_step else "Nothing to compare yet"
+        return _without_comparison(readout)
     if readout.next_step is None:
         return "No recommendation yet" if readout.imported else "The experiment is offline"
     if readout.next_step == "keep_control" and readout.imported:
@@ -92,6 +92,15 @@ def headline(readout: Readout) -> str:
     text = f"Continue {_CONTINUED[readout.compared_state]}"
     ready = _until(readout)
     return f"{text} until about {ahead(ready, readout.as_of)}" if ready and ready != _NEVER else text
+
+
+def _without_comparison(readout: Readout) -> str:
+    if readout.next_step == "start_internal":
+        return f"Start internal traffic for {listed(readout.next_steps)}"
+    if readout.next_step:
+        return "Pause the rollout"
+    is_held = readout.gates and all(result.status != "passed" for result in readout.gates)
+    return "The offline gate is not passed" if is_held else "Nothing to compare yet"
 
 
 def summary(readout: Readout) -> str:

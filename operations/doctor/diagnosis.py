@@ -14,7 +14,7 @@ from operations.doctor.requests import check_attempts
 from operations.doctor.rules import check_exposures, check_rules
 from operations.doctor.sample import Extent, FlagSample, TopicsSample, take_sample
 from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
-from operations.doctor.variations import check_variations
+from operations.doctor.variations import check_early_traffic, check_variations
 from operations.memory import without_collector
 from pipeline.clock import Clock
 from pipeline.flags_in_use import known_flags
@@ -39,6 +39,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[Result]]]] = (
 _CHECKS_OF_FLAGS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
     check_shared_ids,
     check_sources,
+    check_early_traffic,
     check_variations,
     check_attempts,
     check_exposures,

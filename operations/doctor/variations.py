@@ -65,6 +65,16 @@ def check_variations(flag: FlagSample) -> Iterator[Result]:
         yield _check_split(flag)
 
 
+def check_early_traffic(flag: FlagSample) -> Iterator[Result]:
+    """Check that no candidate is served while the release still awaits its first live state."""
+    contract = flag.contract
+    if contract.control is None or any(event.time >= contract.live_since for event in flag.exposures):
+        return
+    if early := [event for event in flag.exposures if event.variation in contract.candidates]:
+        names = " and ".join(sorted({event.variation for event in early}))
+        yield Finding("early_traffic", f"{len(early):,} exposures of {names} are from before the first live state.")
+
+
 def _check_exposures(flag: FlagSample) -> Result:
     """Check that units with outcomes have exposures."""
     topic = flag.topics.exposures

@@ -101,6 +101,13 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
     return TableLayout(sheet, roles, dict(_numbers(sheet, others, choices.metrics, fields)), ignored, questions)
 
 
+def read_number(sheet: Sheet, title: str) -> Reading:
+    """Read a column of numbers, or of words such as `PASS` and `FAIL`, in which every cell must fit."""
+    column = sheet.column(title)
+    words = None if _mostly_fits(sheet, column, NUMBER) else _read_words(sheet, column)
+    return sheet.read(title, words.reading.meaning if words else NUMBER)
+
+
 def frequent_values(sheet: Sheet, column: Column, most: int) -> list[str]:
     clauses = f"WHERE value IS NOT NULL GROUP BY value ORDER BY count(*) DESC, value LIMIT {most}"
     return [value for (value,) in sheet.select(f"{column.text} AS value", clauses)]

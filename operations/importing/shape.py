@@ -91,8 +91,8 @@ class Shape:
         if (share or 0) > 0.5:  # noqa: PLR2004 - most
             yield Question(
                 f"{share:.0%} of the values of {cite(unit.column.title)} occur in several variations, so they were not "
-                "assigned to one. If all variations answered the same inputs, that needs a paired test, which "
-                "this tool lacks. If something else was assigned, name it with --unit, or use --rows-are-units.",
+                "assigned to one. If all variations answered the same inputs, that needs a paired test: use "
+                "evidence gate. If something else was assigned, name it with --unit, or use --rows-are-units.",
                 (),
             )
 
@@ -118,7 +118,7 @@ class Shape:
             if self._is_balanced(column.text):
                 yield Question(
                     f"Each value of {cite(column.title)} occurs equally often in every variation, as if all had "
-                    "answered the same inputs. That needs a paired test, which this tool lacks. If the column means "
+                    "answered the same inputs. That needs a paired test: use evidence gate. If the column means "
                     "nothing, ignore it.",
                     [Answer(Choices(ignored=(column.title,)))],
                 )

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from contracts.durations import DAY, MINUTE
-from contracts.flags import Contract, ContractBook
+from contracts.flags import UNUSED_STATES, Contract, ContractBook
 from operations.respond.notifications import Notification, Notifier
 from operations.respond.rollback import (
     DryRun,
@@ -85,21 +85,20 @@ class AccessChecks:
 
 def _is_live(contract: Contract, now: int) -> bool:
     """Return whether the flag has rules, and users in its current state."""
-    has_users = not contract.states or contract.state_at(now) not in {None, "offline", "cleanup"}
+    has_users = not contract.states or contract.state_at(now) not in UNUSED_STATES
     return has_users and bool(contract.rollback_rules)
 
 
 def _rehearsal(contract: Contract, now: int) -> Rollback:
     """Return the dry run for a signal about the flag's first candidate."""
     target = rollback_target(contract)
-    candidates = (name for name in contract.variations if name not in {target, contract.control})
     signal = Signal(
         id="access-check",
         flag_key=contract.flag_key,
         experiment_key=contract.experiment_key,
         rule="access check",
         kind="severe_issue",
-        variation=next(candidates, None),
+        variation=next(iter(contract.candidates), None),
         time=now + DAY,  # after the flag's last change, whatever the service's clock says
         severity="severe",
         summary="",

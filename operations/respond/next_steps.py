@@ -32,7 +32,11 @@ _STEADY: Final = 6 * HOUR
 """How long a step that people were told of before must hold until they are told again."""
 
 _URGENT: Final = frozenset({"roll_back", "pause", "exclude_segment", "remove_route"})
-_HEADLINES: Final = {"make_default": "Make it the default", "start_test": "Start the A/B test"}
+_HEADLINES: Final = {
+    "make_default": "Make it the default",
+    "start_test": "Start the A/B test",
+    "start_internal": "Start internal traffic",
+}
 _VERDICTS: Final = {
     "better": "is better",
     "as_good": "is as good",
@@ -130,7 +134,8 @@ class NextSteps:
         # A verdict can still change when the last metric windows end.
         longest = max((book.flags[flag_key].window_us for flag_key in due), default=0)
         active = active_flags(self._storage, [*due], now - longest - DAY) if due else []
-        return {flag_key: due[flag_key] for flag_key in active}
+        gated = [key for key in due if book.flags[key].offline_gate and now < book.flags[key].live_since]
+        return {flag_key: due[flag_key] for flag_key in (*active, *gated)}
 
     def _consider(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
         step = readout["next_step"]
@@ -159,6 +164,8 @@ class NextSteps:
         variations = [name for name, own in readout["next_steps"].items() if own == step]
         rows = [row for row in readout.get("reasons", ()) if row["variation"] in variations]
         reasons = [*dict.fromkeys(row["text"] or _verdict(row, readout) for row in rows)]
+        if missing := readout.get("missing"):  # a readout without comparisons has its reason here
+            reasons.append(missing)
         headline = _HEADLINES.get(step, step.replace("_", " ").capitalize())
         subject = " of ".join(filter(None, (" and ".join(variations), flag_key)))
         link = f"{self._pages_url}/{quote(flag_key, safe='')}"

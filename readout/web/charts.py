@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from readout.result import EffectRow, FullReadout
+from readout.result import EffectRow, MarginRow
 
 _REACHES: Final = (3.0, 6.0)
 """How many margins a chart shows to each side, at least and at most. Longer bars are cut."""
@@ -22,9 +22,9 @@ class Bar(NamedTuple):
 class MarginScale:
     """A common scale for bars of different metrics: each in units of its own margin."""
 
-    def __init__(self, readout: FullReadout, rows: Sequence[EffectRow]) -> None:
+    def __init__(self, metrics: Sequence[MarginRow], rows: Sequence[EffectRow]) -> None:
         """Show the middle of each of these bars, as far as possible."""
-        self._margins = {(row.name, row.variation): row.allowed for row in readout.metrics}
+        self._margins = {(row.name, row.variation): row.allowed for row in metrics}
         least, most = _REACHES
         middles = [abs(found[1]) for row in rows if (found := self._in_margins(row))]
         self._reach = min(max([least, *(1.2 * middle for middle in middles)]), most)

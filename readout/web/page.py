@@ -12,6 +12,7 @@ from markupsafe import Markup
 from contracts.flags import DIMENSIONS
 from readout import format as figures
 from readout import words
+from readout.gate import words as gate_words
 from readout.observed import INCIDENTS
 from readout.result import FullReadout, MetricRow, Readout
 from readout.web.charts import MarginScale
@@ -37,6 +38,8 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
         "why": why,
         "advice": advice,
         "plots": plots,
+        "gate_words": gate_words,
+        "gates": [(result, MarginScale(result.scores, result.scores)) for result in readout.gates],
     }
     if not isinstance(readout, FullReadout):
         return from_template("page.html", **known)
@@ -48,8 +51,8 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
         **known,
         several=len(readout.proposals) > 1,
         metrics=[[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
-        scale=MarginScale(readout, readout.metrics),
-        segment_scale=MarginScale(readout, readout.segments),
+        scale=MarginScale(readout.metrics, readout.metrics),
+        segment_scale=MarginScale(readout.metrics, readout.segments),
         effects=[*_effects(readout, plots)] if plots and readout.compared_state != "internal" else [],
         unequal=[words.CHECKS[each.name].lower() for each in readout.checks if not each.ok and each.name in INCIDENTS],
         differing=next(_differing(readout), None),

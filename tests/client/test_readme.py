@@ -18,6 +18,7 @@ from openfeature.track import TrackingEventDetails
 from evidence_client import Assignment, DropReason, Evidence, KafkaPublisher, MemoryPublisher, Run, SkipReason
 from evidence_client.events import MAX_VALUE_BYTES
 from evidence_client.kafka import DEFAULTS
+from tests.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
 
 
 @pytest.fixture
@@ -25,7 +26,13 @@ def readme(checkout: Path) -> str:
     return (checkout / "client" / "README.md").read_text()
 
 
-def test_the_code_publishes_what_the_text_says(readme: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def flag_sdks() -> Iterator[dict[str, Any]]:
+    with statsig_core(statsig_specs(100)) as statsig, optimizely_sdk(100) as optimizely:
+        yield {"statsig": statsig, "user": core.StatsigUser("conv_98271"), "optimizely": optimizely}
+
+
+def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypatch: pytest.MonkeyPatch) -> None:
     """All blocks run in their order, with a MemoryPublisher in place of the one for Kafka."""
     monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: MemoryPublisher())
     calls: list[Any] = []
@@ -47,6 +54,7 @@ def test_the_code_publishes_what_the_text_says(readme: str, monkeypatch: pytest.
         "provider": InMemoryProvider({"support_answer_model_route": InMemoryFlag("candidate", {"candidate": {}})}),
         "GrowthBook": GrowthBook,
         "features": {},
+        **flag_sdks,
     }
     for block in re.findall(r"^( *)```python\n(.*?)^ *```$", readme, re.MULTILINE | re.DOTALL):
         exec(textwrap.dedent(block[1]), names)  # noqa: S102  # our own page

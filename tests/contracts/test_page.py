@@ -25,6 +25,7 @@ BLOCKS: Final[dict[str, type[BaseModel]]] = {
     "flag.assignment": flag_files.Assignment,
     "flag.rollback": flag_files.RollbackDefault,
     "experiment": flag_files.Experiment,
+    "experiment.offlineGate.NAME": flag_files.GateScore,
     "experiment.states": flag_files.StateEntry,
     "experiment.metrics.NAME": flag_files.MetricDefinition,
     "experiment.metrics.NAME.columns": flag_files.TableColumns,

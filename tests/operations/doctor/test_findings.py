@@ -3,6 +3,7 @@
 import json
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -349,7 +350,7 @@ def test_events_of_customers_are_no_fault_where_a_metric_counts_by_them() -> Non
 
 def test_every_finding_is_planted_here() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
-    elsewhere |= {"attempts_without_trace", "unmatched_model_names"}  # in the next tests
+    elsewhere |= {"attempts_without_trace", "unmatched_model_names", "early_traffic"}  # in the next tests
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
 
@@ -406,3 +407,10 @@ def test_a_condition_that_no_event_can_meet_is_reported(where, hint) -> None:
     sent = map(to("outcome", lambda sent: sent.with_body(status="escalated")), healthy())
     findings = examined(topics_of(sent), [load_contract(text, "route.yaml")]).findings
     assert [hint in str(finding.details) for finding in findings] == ([True] if hint else [])
+
+
+def test_only_a_candidate_is_too_early_before_the_first_live_state() -> None:
+    offline = [replace(CONTRACT, states=(("offline", 0),))]
+    assert "early_traffic" in found(healthy(), contracts=offline)
+    assert "early_traffic" not in found(map(to("", lost, "candidate"), healthy()), contracts=offline)
+    assert found(healthy(), contracts=[replace(CONTRACT, states=(("ab", 0), ("offline", 1)))]) == []

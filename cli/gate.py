@@ -1,0 +1,105 @@
+"""The command `evidence gate`."""
+
+import sys
+from collections.abc import Iterable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated
+from uuid import uuid4
+
+import msgspec
+import typer
+from rich.console import Console
+
+from cli.console import Exit, JsonOption, say
+from contracts.errors import SettingsError, UnreadableTable
+from contracts.flags import Contract
+from operations.gate.answers import Columns
+from operations.gate.evaluation import read_evaluation
+from pipeline.flag_directory import contracts_at, flag_files
+from pipeline.settings import load
+from readout.gate.results import judge, record_result
+from readout.result import GateResult
+from readout.terminal import rendered_gate
+from sinks.committing.contract_store import ContractStore, stored_contracts
+from sinks.committing.lineage import open_lake
+from sinks.storage import location_of, open_storage
+
+
+def gate(  # noqa: PLR0913 - the options of the command
+    flag: Annotated[str, typer.Argument(help="The key of the flag, or the path of its flag file.")],
+    files: Annotated[
+        list[str],
+        typer.Argument(metavar="FILE...", help="Tables, or logs of Inspect. VARIATION=FILE names a file's variation."),
+    ],
+    *,
+    case: Annotated[str, typer.Option(metavar="COLUMN", help="The column that names the case.")] = "case",
+    variation: Annotated[
+        str | None, typer.Option(metavar="COLUMN", help="The column with the variation or model. Default: variation.")
+    ] = None,
+    error: Annotated[str | None, typer.Option(metavar="COLUMN", help="The column of errors. Default: error.")] = None,
+    score: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=COLUMN", help="Where a score is, if not under its own name.")
+    ] = None,
+    record: Annotated[bool, typer.Option("--record", help="Keep the result in the lake, for the readout.")] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Judge evaluation results by the flag file's offlineGate. Needs no Kafka, and a lake only with --record.
+
+    Exits 0 if every score is shown to be within its margin, and otherwise 1.
+    """
+    settings = load()
+    contract = _find_contract(settings.flags, flag)
+    control = contract.control
+    if not contract.offline_gate or control is None:
+        example = "experiment.offlineGate: {correct: {goal: increase, margin: 0.05}}"
+        raise SettingsError(f"{contract.file} needs a control and an offline gate; add one, such as {example}")
+
+    columns = Columns(_score_columns(contract, score or ()), case, variation, error)
+    try:
+        evaluation = read_evaluation(contract, files, columns)
+    except UnreadableTable as problem:
+        fix = "; name another with --case or --score NAME=COLUMN" if " has no column " in str(problem) else ""
+        raise SettingsError(f"{problem}{fix}") from None  # the exit code 1 is a verdict
+    now = datetime.now(UTC)
+    results = [judge(contract, evaluation, control, name, now) for name in sorted(evaluation.keys() - {control})]
+    has_passed = all(result.status == "passed" for result in results)
+
+    if as_json:
+        say(msgspec.json.encode({"flag_key": contract.flag_key, "passed": has_passed, "results": results}).decode())
+    else:
+        console = Console(width=None if sys.stdout.isatty() else 120)
+        for result in results:
+            console.print(rendered_gate(result, console.width), crop=False)
+    if record:
+        _record(settings.lake, contract, results)
+    raise typer.Exit(Exit.FINE if has_passed else Exit.WRONG)
+
+
+def _find_contract(directory: Path, flag: str) -> Contract:
+    if flag.endswith((".yaml", ".yml")):
+        return next(iter(contracts_at(Path(flag))))
+    flags = flag_files(directory).usable().flags
+    if flag not in flags:
+        raise SettingsError(f"{directory} has no flag {flag}; name one of: {', '.join(flags)}")
+    return flags[flag]
+
+
+def _score_columns(contract: Contract, options: Iterable[str]) -> dict[str, str]:
+    columns = {name: name for name in contract.offline_gate}
+    for option in options:
+        name, _, column = option.partition("=")
+        if name not in columns or not column:
+            raise SettingsError(f"--score {option}: write NAME=COLUMN, where NAME is one of: {', '.join(columns)}")
+        columns[name] = column
+    return columns
+
+
+def _record(lake: str, contract: Contract, results: Iterable[GateResult]) -> None:
+    storage = open_storage(lake)
+    open_lake(storage, lambda: uuid4().hex)
+    if not stored_contracts(storage, (), contract.flag_key):  # so that it has a readout before any worker has run
+        ContractStore(storage).keep(contract)
+    for result in results:
+        record_result(storage, result)
+    typer.echo(f"Recorded in {location_of(lake)}.", err=True)

@@ -1,0 +1,1 @@
+"""Reads the results of offline evaluations, for `evidence gate`."""

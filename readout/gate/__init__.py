@@ -1,0 +1,1 @@
+"""The offline gate: whether a candidate is good enough on evaluation cases to get any traffic."""

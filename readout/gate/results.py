@@ -1,0 +1,79 @@
+"""The result of a candidate's gate: how it is made, kept in the lake, and when it no longer holds."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Final
+from uuid import uuid4
+
+import msgspec
+from msgspec.structs import replace
+
+from contracts.errors import DamagedFile
+from contracts.flags import Contract
+from contracts.times import to_microseconds
+from readout.gate.scores import PairedScore, Results
+from readout.result import GOOD, GateResult, GateStatus
+from sinks.formats.file_index import flag_tag
+from sinks.storage import Storage
+
+GATES: Final = "gates"
+
+Evaluation = Mapping[str, Mapping[str, Results]]
+"""By variation and score."""
+
+
+def judge(contract: Contract, evaluation: Evaluation, control: str, candidate: str, now: datetime) -> GateResult:
+    """Judge a candidate. All scores must pass, so their number needs no correction of the error rate."""
+    rows, worst_cases = [], []
+    for name, gate in contract.offline_gate.items():
+        score = PairedScore(gate, evaluation[control][name], evaluation[candidate][name])
+        rows.append(score.row(name, candidate))
+        worst_cases += score.worst_cases(name)
+
+    status: GateStatus = "open"
+    if all(row.verdict in GOOD for row in rows):
+        status = "passed"
+    elif any(row.verdict == "worse" for row in rows):
+        status = "worse"
+    routes = {name: contract.variations[name].parts for name in (control, candidate)}
+    return GateResult(contract.flag_key, candidate, control, status, now, routes, rows, worst_cases)
+
+
+def record_result(storage: Storage, result: GateResult) -> None:
+    """Store a result without its cases, whose names may be their prompts."""
+    name = f"{directory_of(result.flag_key)}/{to_microseconds(result.at):016d}-{uuid4().hex[:8]}.json"
+    storage.create_once(name, msgspec.json.encode(replace(result, worst_cases=())))
+
+
+def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
+    """Return each candidate's newest result that holds for the flag file; or else its newest, as `outdated`."""
+    current: dict[str, GateResult] = {}
+    outdated: dict[str, GateResult] = {}
+    names = storage.list(directory_of(contract.flag_key)) if contract.offline_gate else []
+    for name in reversed(names):
+        try:
+            result = msgspec.json.decode(storage.read(name), type=GateResult)
+        except ValueError:
+            raise DamagedFile(
+                f"{name} was changed after it was written; delete it, and record the result again"
+            ) from None
+        if result.flag_key != contract.flag_key or result.variation not in contract.variations:
+            continue
+        if _holds(result, contract):
+            current.setdefault(result.variation, result)
+        else:
+            outdated.setdefault(result.variation, replace(result, status="outdated"))
+        if current.keys() >= {*contract.candidates}:
+            break
+    return [result for _, result in sorted((outdated | current).items())]
+
+
+def _holds(result: GateResult, contract: Contract) -> bool:
+    """Return whether the routes, the scores and their margins are still those that were judged."""
+    routes = {name: contract.variations[name].parts for name in (contract.control, result.variation) if name}
+    gate = {name: (score.goal, str(score.margin)) for name, score in contract.offline_gate.items()}
+    return result.routes == routes and gate == {row.name: (row.goal, row.margin) for row in result.scores}
+
+
+def directory_of(flag_key: str) -> str:
+    return f"{GATES}/{flag_tag(flag_key)}"

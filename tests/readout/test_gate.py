@@ -1,0 +1,105 @@
+"""The offline gate: its intervals, its verdicts, and the first step of a release."""
+
+import numpy as np
+import pytest
+from scipy import stats
+
+from benchmarks.gate import COST, QUALITY, SITUATIONS, pass_rate
+from readout import words
+from readout.gate.intervals import bound
+from readout.gate.results import judge, record_result
+from readout.gate.scores import PairedScore
+from readout.web.page import page
+from tests.readout.releases import Play, at, said
+
+GATE = {"correct": {"goal": "increase", "margin": 0.05}}
+
+
+def results(values):
+    return {f"secret {case}": value if isinstance(value, list) else [value] for case, value in enumerate(values)}
+
+
+def row(control, candidate, gate=QUALITY):
+    return PairedScore(gate, results(control), results(candidate)).row("score", "candidate")
+
+
+@pytest.mark.parametrize(("lost", "cases"), [(0, 20), (3, 100), (81, 263)])
+def test_if_cases_only_fail_the_bound_is_that_of_clopper_and_pearson(lost, cases):
+    exact = stats.binomtest(lost, cases).proportion_ci(0.95, "exact")
+    assert row([1] * cases, [0] * lost + [1] * (cases - lost)).low == pytest.approx(-exact.high, rel=0.04)
+
+
+def test_with_many_cases_the_interval_is_the_paired_t_interval():
+    pairs = np.random.default_rng(1).random((2_000, 2))
+    expected = stats.ttest_rel(pairs[:, 1], pairs[:, 0]).confidence_interval(0.95)
+    assert [bound(pairs, extreme).absolute for extreme in ((1, 0), (0, 1))] == pytest.approx([*expected], abs=0.0015)
+
+
+@pytest.mark.parametrize("situation", SITUATIONS)
+def test_a_candidate_at_its_margin_rarely_passes(situation):
+    assert pass_rate(situation, cases=100, margins=1, gates=100) <= 0.05
+
+
+@pytest.mark.parametrize(("value", "gate"), [(1, QUALITY), (0, QUALITY), (0.9, QUALITY), (0.002, COST)])
+def test_a_few_equal_cases_prove_little_and_the_number_that_is_asked_for_passes(value, gate):
+    few = row([value] * 15, [value] * 15, gate)
+    assert few.verdict == "open"
+    assert row([value] * few.cases_needed, [value] * few.cases_needed, gate).verdict == "as_good"
+
+
+def test_repeats_are_no_further_cases():
+    assert row([[1] * 50] * 20, [[1] * 50] * 20) == row([1] * 20, [1] * 20)
+
+
+@pytest.mark.parametrize("lacking", [[1] * 180, [1] * 180 + [None] * 20, [1] * 160 + [[1, None]] * 40])
+def test_missing_results_prevent_a_pass_but_show_no_harm(lacking):
+    assert row([1] * 200, lacking).verdict == "open"
+    assert row([1] * 200, [1] * 180 + [0] * 20).verdict == "worse"
+
+
+def test_cases_that_control_lacks_do_not_flatter_the_candidate():
+    assert row([1] * 180, [1] * 180 + [0] * 20).verdict == "open"
+
+
+def test_a_lower_cost_is_better():
+    assert [row([2, 4] * 50, [2 * x, 4 * x] * 50, COST).verdict for x in (0.5, 1.05, 1.5)] == [
+        "better",
+        "as_good",
+        "worse",
+    ]
+
+
+def record(play, right):
+    evaluation = {"control": {"correct": results([1] * 100)}, "candidate": {"correct": results(np.arange(100) < right)}}
+    play.now += 0.01
+    record_result(play.storage, judge(play.contract(), evaluation, "control", "candidate", at(play.now)))
+
+
+def test_internal_traffic_follows_a_pass_for_the_current_route(tmp_path):
+    play = Play(tmp_path, states=[("offline", 0), ("internal", 5)], offlineGate=GATE)
+    assert "has no result yet" in said(play.read())
+    record(play, 50)
+    assert words.headline(play.read()) == "The offline gate is not passed"
+    assert not any(b"secret" in play.storage.read(name) for name in play.storage.list("gates"))
+
+    record(play, 100)
+    passed = play.read()
+    assert (passed.next_steps, passed.proposal) == ({"candidate": "start_internal"}, None)
+    assert "<h2>candidate has passed the offline gate" in page(passed)
+
+    play.edit(prompt="p2")
+    assert (play.read().next_step, play.read().gates[0].status) == (None, "outdated")
+    play.traffic(5, 6, 60)
+    assert "needs a new result" in said(play.read())
+    assert "<h2>candidate needs a new result" in page(play.read())
+
+
+@pytest.mark.parametrize("states", [[("offline", 0), ("ab", 5)], [("ab", 5)], [("offline", 0)]])
+def test_candidate_traffic_before_the_first_live_state_pauses_until_it_has_stopped(tmp_path, states):
+    play = Play(tmp_path, states=states)
+    play.traffic(0, 1, 20, {"control": 1})
+    assert play.read().next_step is None
+    play.traffic(1, 2, 20)
+    assert play.read().proposals == {"candidate": "pause"}
+    play.traffic(2, 4, 20, {"control": 1})
+    assert play.read().next_step is None
