@@ -55,7 +55,7 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
     manifests: list[Manifest] = []
     changed_at = time.monotonic()
     while True:
-        newest = newest_manifests(storage, manifests)
+        newest = newest_manifests(storage)
         if newest != manifests:
             changed_at = time.monotonic()
         manifests = newest

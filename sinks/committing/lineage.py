@@ -6,7 +6,7 @@ finds its number taken, or higher ones, and is fenced.
 
 import json
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -125,7 +125,7 @@ def lineages(storage: Storage) -> list[Lineage]:
     return [Lineage(storage, partition) for partition in sorted({int(match[1]) for match in matches if match})]
 
 
-def newest_manifests(storage: Storage, _known: Iterable[Manifest] = ()) -> list[Manifest]:
+def newest_manifests(storage: Storage) -> list[Manifest]:
     """Return the newest manifest of every partition that has one, by partition.
 
     All are of the current generation, and together they name the table files of all generations. A process downloads
