@@ -403,12 +403,13 @@ class Experiment(_Block):
     )
     allocation: dict[Name, Share] | None = Field(
         None,
-        description="Planned share of units by variation, from 0 to 1. Another is a sample ratio mismatch.",
+        description="Planned share of units by variation, from 0 to 1. "
+        "A different observed split is a sample ratio mismatch.",
     )
     minimum_units: UnitCount | None = Field(None, description="Units that each variation needs for a result.")
     minimum_days: Annotated[int, Field(ge=1, le=90)] | None = Field(
         None,
-        description="Days of entry whose primary metric must be known before a variation is expanded: `7` for a week.",
+        description="Minimum days of enrolment with complete data for the primary metric, before a candidate wins.",
     )
     attributes: tuple[Name, ...] | None = Field(
         None,

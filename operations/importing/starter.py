@@ -233,9 +233,9 @@ def _outcome_question(metrics: Sequence[_Metric]) -> Question:
 
 
 def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice]) -> Iterator[Question]:
-    """Yield what is open of the metrics that matter.
+    """Yield the open questions about metrics.
 
-    One of unknown goal does not, if it shows no difference and a known measure of success decides.
+    It does not ask about a column's goal if the column shows no difference, and a known measure of success decides.
     """
     has_success = metrics[0].goal == "increase" or metrics[0].choice.goal is not None
     for metric in metrics:
