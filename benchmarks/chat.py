@@ -102,6 +102,7 @@ def _insight(event: Event) -> list[Event]:
 
 SPELLINGS: Final = {
     "plain": Spelling(),
+    "IDs and traces": Spelling(lambda event: event | {"eventId": f"{event['event']}-%(id)s", "traceId": "%(id)s"}),
     "Unix milliseconds": Spelling(lambda event: event | {"timestamp": "<%(ms)d>"}),
     "a time with +0000": Spelling(lambda event: event | {"timestamp": "%(time).23s+0000"}),
     "snake_case": Spelling(_snake_case),

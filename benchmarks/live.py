@@ -90,7 +90,7 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
     """Print a row of the table; return whether the audit found nothing."""
     name = f"live{rate}"
     settings = testbed.prepare(name, NO_EVENTS, (), partitions=options.partitions)
-    service = Service(settings, rate, [*SPELLINGS] if options.mixed else ["plain"])
+    service = Service(settings, rate, [*SPELLINGS] if options.mixed else ["IDs and traces"])
     with testbed.run(settings) as worker, testbed.run({}) as validator:
         worker.start("evidence_pipeline", "worker")
         if not options.mixed:

@@ -114,9 +114,9 @@ class TopicsUnfit(KafkaError):
     """Topics are missing, have unequal partition counts, were recreated, or have a batch that cannot be unpacked."""
 
 
-def lack_of_space(error: BaseException) -> TemporaryFilesFailed | None:
+def lack_of_space(error: BaseException) -> StorageUnavailable | None:
     """Return the error to report if a library says that a disk is full. The lake reports its own disk."""
     signs = ("No space left on device", "Disk quota exceeded", "max_temp_directory_size", "No usable temporary")
     if any(sign in str(error) for sign in signs):
-        return TemporaryFilesFailed("No space left on device")
+        return StorageUnavailable("No space left on device; free space for the output, or name a larger disk in TMPDIR")
     return None
