@@ -63,7 +63,7 @@ class _Formatter(logging.Formatter):
 
     def _error(self, record: logging.LogRecord) -> str:
         """Return the exception in one line or with its traceback; empty if there is none."""
-        if record.exc_info is None or record.exc_info[1] is None:
+        if not record.exc_info or record.exc_info[1] is None:
             return ""
         error = record.exc_info[1]
         if not _is_lost_connection(record, error):

@@ -5,6 +5,7 @@ import random
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from contracts.times import format_time
@@ -53,6 +54,7 @@ class Product:
         """The flag whose candidate falls back in each request."""
         self.tickets_topic = None
         self.tickets = 0
+        self._serving = None
         self._flags = flags
         self._users = users
         self._topics = dict(zip(("exposure", "outcome", "guardrail"), deployment.settings.topics, strict=True))
@@ -98,13 +100,18 @@ class Product:
                 self.serve(requests, served_until, served_until + requests / rate)
                 served_until += requests / rate
 
-        thread = threading.Thread(target=run)
-        thread.start()
-        try:
-            yield
-        finally:
-            stop.set()
-            thread.join()
+        with ThreadPoolExecutor(1) as pool:
+            self._serving = pool.submit(run)
+            try:
+                yield
+            finally:
+                stop.set()
+        self.check()
+
+    def check(self):
+        """Raise the error that has stopped the traffic, if any."""
+        if self._serving is not None and self._serving.done():
+            self._serving.result()
 
     def answer(self, flag, unit, variation, at, plan="free"):
         rng = self._rng

@@ -50,6 +50,7 @@ class Scene:
         self.product.tickets_topic = topic = f"tickets-{deployment.settings.group}"
         admin = AdminClient(deployment.settings.librdkafka())
         admin.create_topics([NewTopic(topic, 2)])[topic].result()
+        until(lambda: topic in admin.list_topics(timeout=60).topics, PATIENCE_S, "the broker's new partitions")
         deployment.settings.sources.mkdir()
         (deployment.settings.sources / "tickets.yaml").write_text(f"topic: {topic}\n{SOURCE}")
 
@@ -71,6 +72,7 @@ class Scene:
 
         def has_happened():
             self.processes.check()
+            self.product.check()
             if time.monotonic() - self._viewed_at > 20:
                 self._viewed_at = time.monotonic()
                 self.overview()

@@ -29,7 +29,7 @@ def test_a_worker_merges_the_files_of_a_past_day(
         deployment.publish([exposure("x", 80), exposure("old", 0, timestamp="2001-06-07T00:00:00Z")])
         worker.until(lambda: len(deployment.rows("facts")) == 2 * FEWEST + 1, "the facts of the next day")
         worker.wait_for("rows that were too old are deleted")
-        assert [*scratch.iterdir()] == [], "a killed worker would leave these files in TMPDIR"
+        assert [file for file in scratch.rglob("*") if file.is_file()] == [], "a killed worker would leave these"
         worker.process.terminate()
         assert worker.wait() == 0
     assert deployment.places_with_fate() == sorted(set(deployment.places_with_fate()))

@@ -18,7 +18,7 @@ from cli.console import Exit
 from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
 from contracts.schemas import flag_file_schema
-from evidence_client import growthbook, openfeature
+from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.results.export import Destination, export_flag
 from pipeline.settings import describe
 from pipeline.telemetry.metrics import METRICS
@@ -139,7 +139,7 @@ def test_backtests_and_signals_keep_their_fields(lake: Path) -> None:
 def test_the_client_keeps_its_names() -> None:
     exported = {
         f"client {module.__name__}.{name}": {*members(getattr(module, name))}
-        for module in (evidence_client, growthbook, openfeature)
+        for module in (evidence_client, growthbook, openfeature, optimizely, statsig)
         for name in module.__all__
     }
     assert_kept(exported)

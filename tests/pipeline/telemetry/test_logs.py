@@ -114,7 +114,7 @@ def test_sasl_proofs_are_not_logged(capsys: pytest.CaptureFixture[str]) -> None:
 def log_lines(capsys: pytest.CaptureFixture[str], log_format: str) -> list[str]:
     configure(Settings(log_format=log_format))
     log = logging.getLogger("pipeline.worker")
-    log.info('partition %d: "a\nname"', 5)
+    log.info('partition %d: "a\nname"', 5, exc_info=False)
     log.debug("too much")
     log.error("the disk", exc_info=OSError("no space"))
     return capsys.readouterr().err.splitlines()
