@@ -60,7 +60,14 @@ def test_the_source_distribution_has_the_same_modules(built: Path, checkout: Pat
 
 def test_the_only_dependency_is_the_kafka_client(project: dict[str, Any]) -> None:
     assert [Requirement(line).name for line in project["dependencies"]] == ["confluent-kafka"]
-    assert set(project["optional-dependencies"]) == {"openfeature", "growthbook", "msk", "prices"}
+    assert set(project["optional-dependencies"]) == {
+        "openfeature",
+        "growthbook",
+        "optimizely",
+        "statsig",
+        "msk",
+        "prices",
+    }
 
 
 def test_the_tested_versions_satisfy_the_client(checkout: Path, project: dict[str, Any]) -> None:
