@@ -8,7 +8,6 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.aggregates import traits
 from contracts.conditions import OF_GUARDRAILS
 from contracts.flags import Contract, Metric, Ratio
 from contracts.placement import unit_hashes
@@ -124,7 +123,7 @@ def observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Tabl
 def observe_table(part: Metric, rows: pa.RecordBatch, exposures: Observations) -> Observations:
     """Return rows of a metric's table. One that names a trace gets the unit and time of its first exposure."""
     values = rows["value"].fill_null(IGNORED).to_numpy()
-    if part.field and not traits(part.aggregate).reads_values:
+    if part.field and part.aggregate == "count":
         values = np.where(values == IGNORED, IGNORED, 1.0)
     hashes = hash_texts(rows["unit_id"])
     if part.table is None or part.table.traces_of is None:
@@ -194,7 +193,7 @@ def _read_values(metric: Metric, events: pa.Table) -> Floats:
     if metric.field is not None:
         values = lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
 
-    if not traits(metric.aggregate).reads_values:
+    if metric.aggregate == "count":
         values = np.where(values == IGNORED, IGNORED, 1.0)
     if metric.field is not None and metric.missing is not None:
         values = np.where(lookup(events["values"], UNREADABLE + metric.field).is_valid(), UNREADABLE_VALUE, values)

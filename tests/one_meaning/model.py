@@ -137,6 +137,8 @@ class Model:
                 event.source in metric and event.time < self.known and (event.variation or self.reader.has_flagless)
             )
             is_wanted = all(matches(event.fields.get(name), wanted) for name, wanted in metric.get("where", {}).items())
+            if metric.get("aggregate") == "happened" and (needs_value or "guardrail" in metric):
+                is_wanted = is_wanted and is_read and (event.fields["v"] or 0) > 0  # a check that passed is no incident
             if is_read and is_wanted and (event.fields["v"] is not None or not needs_value):
                 yield event
 
