@@ -177,7 +177,8 @@ def test_composition_mounts_what_exists(composition: dict[str, Any], checkout: P
 
 def test_prometheus_scrapes_the_workers_of_the_composition(checkout: Path, composition: dict[str, Any]) -> None:
     config = yaml.safe_load((checkout / "monitoring" / "prometheus" / "prometheus.yml").read_text())
-    job, relays = config["scrape_configs"]
+    job, relays, responder = config["scrape_configs"]
+    assert "6064" in str(responder)
     assert relays["dns_sd_configs"] == [
         {"names": [composition["services"]["relay"]["hostname"]], "type": "A", "port": PORT}
     ]
