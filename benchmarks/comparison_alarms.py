@@ -14,6 +14,7 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from signals.rules.comparison import Comparison
 from signals.rules.detector import SavedState, TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.signal import Scope
 from sinks.formats.arrays import Booleans, Integers
@@ -117,7 +118,7 @@ def fires(release: Release, rng: np.random.Generator, length: int = _DAYS * DAY)
     detector, seen = detector_of(release.metric, per_call=release.per_call), traffic(release, length, rng)
     early = detector.watch(seen.at(seen.time < 4 * HOUR), TimeRange(0, 4 * HOUR))
     whole = detector.watch(seen, TimeRange(0, length, most_looks=_DAYS * 4))  # a look tests every open cohort
-    return any(watch.closeness.max() >= 1 for watch in (*early, *whole))
+    return any(watch.fires.any() for watch in (*early, *whole))
 
 
 def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
@@ -132,7 +133,7 @@ def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
         stretch = stretch._replace(since=stretch.until, until=until)
         settled = dict[Scope, SavedState]()
         looks = stretch if until > release.onset else stretch._replace(since=until - detector.interval)
-        for signal in detector.episodes(recent, looks, {}, settled):
+        for signal in episodes(detector, recent, looks, {}, settled):
             return (signal.time - release.onset) / HOUR
         stretch = stretch._replace(states=settled)
     return np.inf

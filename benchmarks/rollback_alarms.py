@@ -14,9 +14,10 @@ import numpy.typing as npt
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
-from signals.rules.missing_telemetry import silences
-from signals.statistics.spans import SLOW_STEP, Look, Spans, judged, mean_spans, spans
-from signals.statistics.windows import STEP
+from signals.statistics.silence import find_silence
+from signals.statistics.spans import Means, Shares
+from signals.statistics.threshold_test import ThresholdTest, span_lengths
+from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.unit_values.observations import EXPOSED, Observations, together
 from tests.signals.traffic import contract_with
 
@@ -59,18 +60,19 @@ def _sliding(steps: Values, length: int, stride: int = STEP) -> Values:
     return total[..., end] - total[..., np.maximum(end - length // stride, 0)]
 
 
-def _share_spans(units: Steps, affected: Steps) -> Spans:
+def _share_spans(units: Steps, affected: Steps) -> Shares:
     """Return the shares of affected units, every step; each unit has one event."""
-    lengths = spans(_WINDOW)
-    counts = [np.array([_sliding(each.astype(float), length) for length in lengths]) for each in (units, affected)]
-    return Spans(np.array(lengths), *counts, *counts)
+    lengths = span_lengths(_WINDOW)
+    trials, hits = [
+        np.array([_sliding(each.astype(float), length) for length in lengths]) for each in (units, affected)
+    ]
+    return Shares(trials, hits / np.maximum(trials, 1), trials, hits)
 
 
-def _fires(found: Spans, bound: float, stride: int, *, is_upper: bool = True) -> npt.NDArray[np.bool_]:
+def _fires(found: Shares | Means, bound: float, stride: int, *, is_upper: bool = True) -> npt.NDArray[np.bool_]:
     """Return whether a rule fires in each window."""
     windows = np.arange(1, found.units.shape[-1] + 1) * stride
-    look = Look(windows, spans(_WINDOW), len(found.units[0]), _MINIMUM)
-    return judged(found, bound, look, is_upper=is_upper).closeness >= 1
+    return ThresholdTest(found, span_lengths(_WINDOW), windows, bound, _MINIMUM, is_upper).fires
 
 
 def _rate(true: float, allowed: float) -> Callable[[np.random.Generator, float], bool]:
@@ -93,16 +95,16 @@ def _mean(rng: np.random.Generator, days: float) -> bool:
     )
 
 
-def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float = 1.0) -> Spans:
+def _mean_spans(rng: np.random.Generator, units: Steps, factor: Values | float = 1.0) -> Means:
     """Return the means of units, every five minutes, when all costs are so many times as high."""
     rare = rng.binomial(units, 0.01)
     sums = [factor * rng.gamma(4 * count + 1e-9, mean / 4) for count, mean in ((units - rare, 0.45), (rare, 45))]
     squares = [factor * total * mean * 1.25 for total, mean in zip(sums, (0.45, 45), strict=True)]
     count = units.astype(float)
     weights = (count, count, sums[0] + sums[1], count, sums[0], squares[0], sums[1], squares[1])
-    lengths = spans(_WINDOW)
+    lengths = span_lengths(_WINDOW)
     found = np.array([[_sliding(each, length, SLOW_STEP) for length in lengths] for each in weights])
-    return mean_spans(np.array(lengths), found)
+    return Means.of_sums(found)
 
 
 def _silent(rng: np.random.Generator, days: float) -> bool:
@@ -114,8 +116,8 @@ def _silent(rng: np.random.Generator, days: float) -> bool:
     units = rng.poisson(a_step * _traffic(rng, days))
     exposures = sum(np.roll(rng.binomial(units, 1 - turn / 4), turn * 6) for turn in range(4))
     outcomes = np.roll(exposures, 1)
-    found = silences(np.stack([exposures, outcomes]), np.stack([units, units]), _SILENCE)
-    return any(bool((silence.closeness >= 1).any()) for silence in found)
+    counts = np.stack([exposures, outcomes]), np.stack([units, units])
+    return any(find_silence(*counts, _SILENCE, variation).fires.any() for variation in (None, *range(len(units))))
 
 
 def _segment(rng: np.random.Generator, days: float) -> bool:
@@ -125,7 +127,7 @@ def _segment(rng: np.random.Generator, days: float) -> bool:
     variation = (rng.random(count) < 0.5).astype(np.int64)  # the candidate, then control
     outcomes = Observations(time, np.arange(count), variation, (rng.random(count) < 0.65).astype(float))
     units = together([replace(outcomes, value=np.full(count, EXPOSED)), outcomes])
-    return any(bool((each.closeness >= 1).any()) for each in _SEGMENT_HARM.watch(units, TimeRange(0, int(days * DAY))))
+    return any(each.fires.any() for each in _SEGMENT_HARM.watch(units, TimeRange(0, int(days * DAY))))
 
 
 RULES: Final[dict[str, Callable[[np.random.Generator, float], bool]]] = {

@@ -48,6 +48,11 @@ class Traits(NamedTuple):
         return self.reduction.picks is not None
 
     @property
+    def counts_events(self) -> bool:
+        """An event that has the metric's field adds 1, whatever its value."""
+        return not self.reads_values and not self.is_boolean
+
+    @property
     def grows(self) -> bool:
         """It grows or falls with the number of events, so that it is not known before its window has ended."""
         return self.reduction.trend is not None

@@ -18,7 +18,7 @@ from pipeline.read.topics import topic_offsets
 from pipeline.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
-from signals.evaluation.windows import Evaluator
+from signals.evaluation.windows import WindowEvaluator
 from signals.rule_progress import RuleProgress, Rules, kinds_of_rules, write_progress
 from signals.statistics.windows import STEP
 from sinks.storage import Storage
@@ -52,7 +52,7 @@ class Signaller:
         self._publisher = publisher
         self._storage = storage
         self._store = publisher.store
-        self._evaluator = Evaluator(
+        self._evaluator = WindowEvaluator(
             storage,
             self._store,
             topics=lambda: topic_offsets(settings),

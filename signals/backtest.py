@@ -17,11 +17,11 @@ from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
 from signals.evaluation.recent import MAX_EVENTS, sampled
-from signals.evaluation.warehouse import add_table_rows
 from signals.rules.against_control import AgainstControl
 from signals.rules.comparison import Comparison
-from signals.rules.detector import Detector, TimeRange, Watch
-from signals.statistics.windows import NEVER, STEP
+from signals.rules.detector import Detector, TimeRange, Watch, columns_of_all
+from signals.rules.episodes import episodes
+from signals.statistics.windows import STEP
 from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake
@@ -30,8 +30,9 @@ from sinks.query.failures import explained
 from sinks.query.snapshot import take_snapshot
 from sinks.query.sql_text import literal, quoted
 from sinks.storage import open_storage
-from sinks.unit_values.observations import Floats, Observations, together
+from sinks.unit_values.observations import NEVER, Floats, Observations, together
 from sinks.views import connect
+from sinks.warehouse.observations import add_table_rows
 
 Json = dict[str, Any]
 
@@ -58,14 +59,14 @@ class History:
     since: int
     """When the first event happened, in µs."""
     until: int
-    """The end of the last window: up to then the rules were judged, or events came."""
+    """The end of the last window: up to then the rules were evaluated, or events came."""
     events: int
     seen: Mapping[str, Observations]
     """By the name of a rule: what it needs of the events."""
     known_until: Mapping[str, int]
     """By the name of a rule that reads tables of the warehouse: up to when they are complete."""
 
-    def judged_by(self, detector: Detector[Any]) -> tuple[Observations, TimeRange]:
+    def input_of(self, detector: Detector[Any]) -> tuple[Observations, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
         seen = self.seen[detector.name]
         one_in = 1
@@ -73,14 +74,13 @@ class History:
             at_once = len(seen) * min(detector.reach / (self.until - self.since), 1)
             one_in = max(math.ceil(at_once / MAX_EVENTS), 1)
             seen = sampled(seen, one_in)
-        return seen, TimeRange(
-            self.since, self.until, one_in=one_in, known_until=self.known_until.get(detector.name, NEVER)
-        )
+        known_until = self.known_until.get(detector.name, NEVER)
+        return seen, TimeRange(self.since, self.until, one_in=one_in, known_until=known_until)
 
     def watches(self, detector: Detector[Any]) -> list[Watch]:
         """Return what a rule sees of the whole flag, or of each variation that had traffic."""
-        found = [*detector.watch(*self.judged_by(detector))]
-        return [each for each in found if np.any(each.numbers.get("units", 1))] or found
+        watches = [*detector.watch(*self.input_of(detector))]
+        return [watch for watch in watches if watch.units.any()] or watches
 
 
 def latest_contract(lake: str | Path, flag_key: str) -> Contract:
@@ -108,9 +108,7 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     first, last, events = until, since, 0
     with closing(connect(lake, flag=flag_key, flag_views=False)) as connection:
         try:
-            names = ", ".join(
-                map(quoted, {name for detector in detectors for name in detector.columns} - {"record_time"})
-            )
+            names = ", ".join(map(quoted, columns_of_all(detectors) - {"record_time"}))
             for table in _read(connection, _OF_FLAG.format(columns=names, flag=literal(flag_key)), since, until):
                 times = pc.min_max(table["event_time"].cast(pa.int64())).as_py()
                 first, last, events = min(first, times["min"]), max(last, times["max"]), events + len(table)
@@ -119,7 +117,7 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
             readers = [detector for detector in detectors if detector.reads_tables]
             for table in _read(connection, "FROM unit_events", since, until) if readers else ():
                 for detector in readers:
-                    parts[detector.name].append(detector.observe_without_flag(table))
+                    parts[detector.name].append(detector.observe(table))
         except duckdb.Error as error:
             raise explained(str(lake), error) from None
 
@@ -128,8 +126,8 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     for each in detectors:
         if isinstance(each, AgainstControl) and each.reads_warehouse:
             seen[each.name], known_until[each.name] = add_table_rows(str(lake), each.metric, seen[each.name], until)
-    judged = SignalStore(storage).judged() or 0  # silence continues after the last event
-    return History(first, max(last + STEP, min(judged, until)), events, seen, known_until)
+    evaluated = SignalStore(storage).evaluated_through() or 0  # silence continues after the last event
+    return History(first, max(last + STEP, min(evaluated, until)), events, seen, known_until)
 
 
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
@@ -152,23 +150,18 @@ def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
 
 def _rule(detector: Detector[Any], history: History) -> Json:
     scale, watches = detector.scale(), history.watches(detector)
-    has_fired = any(watch.closeness.max() >= 1 for watch in watches)
-    changes = detector.episodes(*history.judged_by(detector), {}) if has_fired else ()
+    has_fired = any(watch.fires.any() for watch in watches)
+    changes = episodes(detector, *history.input_of(detector), {}) if has_fired else ()
     signals = {signal.id: signal for signal in changes}  # as they were in the end
-    units = max((int(np.max(each.numbers.get("units", scale.units))) for each in watches), default=0)
+    units = max((int(watch.units.max()) for watch in watches), default=0)
+
     worst = min if scale.worse == "below" else max
-    curves: list[Json] = []
+    curves, reached = [], []
     for watch in watches:
-        is_enough = watch.curve is not None or watch.numbers.get("units", scale.units) >= scale.units
-        points = _points(watch.until, np.where(is_enough, detector.measured(watch), np.nan), worst)
+        points = _points(watch.until, watch.curve, worst)
         curves.append({"variation": watch.variation, "segment": watch.segment, "points": points})
-    reached = [
-        (point["value"], curve["variation"])
-        for curve in curves
-        for point in curve["points"]
-        if point["value"] is not None
-    ]
-    value, variation = worst(reached, key=lambda each: each[0], default=(None, None))
+        reached += [(point["value"], watch.variation) for point in points if point["value"] is not None]
+    value, variation = worst(reached, key=lambda point: point[0], default=(None, None))
     return {
         "name": detector.name,
         "title": scale.title,
@@ -189,29 +182,24 @@ def _rule(detector: Detector[Any], history: History) -> Json:
 
 
 def _points(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[Json]:
-    """Return the curve of the values in few enough points for a chart, each the worst of its stretch."""
+    """Return few enough points for a chart, each the worst of some consecutive values."""
     points = []
-    for stretch in np.array_split(np.arange(len(values)), min(_POINTS, len(values))):
-        known = stretch[np.isfinite(values[stretch])].tolist()
-        place = worst(known, key=values.__getitem__, default=None)
-        points.append(
-            {
-                "at": format_time(int(until[stretch[-1] if place is None else place])),
-                "value": None if place is None else float(f"{values[place]:.4g}"),
-            }
-        )
+    for rows in np.array_split(np.arange(len(values)), min(_POINTS, len(values))):
+        known = rows[np.isfinite(values[rows])].tolist()
+        row = worst(known, key=values.__getitem__, default=rows[-1])
+        points.append({"at": format_time(int(until[row])), "value": float(f"{values[row]:.4g}") if known else None})
     return points
 
 
 def _quiet(detector: Detector[Any], bounds: Sequence[float], history: History, *, has_fired: bool) -> float | None:
     """Return the strictest of these bounds with which the rule would not have fired; that of silence in µs."""
-    seen, stretch = history.judged_by(detector)
+    seen, time_range = history.input_of(detector)
 
     def is_quiet(bound: float) -> bool:
         if bound == detector.bound:
             return not has_fired
         other = detector.with_rule(**{detector.bound_field: bound})
-        return all(watch.closeness.max() < 1 for watch in other.watch(seen, stretch._replace(most_looks=_SEARCH_LOOKS)))
+        return not any(watch.fires.any() for watch in other.watch(seen, time_range._replace(most_looks=_SEARCH_LOOKS)))
 
     place = bisect_left(bounds, True, key=is_quiet)  # noqa: FBT003
     return bounds[place] if place < len(bounds) else None

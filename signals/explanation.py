@@ -4,10 +4,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY
 from contracts.times import format_time
 from signals.backtest import backtest, latest_contract, read_history
-from signals.rules.detector import WAITED, Detector
+from signals.rules.detector import Detector, wait_of
 from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import SevereIssue
 from signals.signal import Signal
@@ -59,7 +59,7 @@ def _of_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[
         detector = detector.with_rule(**{detector.bound_field: bound})
     length = min(signal.evidence.until - signal.evidence.since, DAY)
     since, until = signal.time - _BEFORE * length, signal.time + _AFTER * length
-    since = min(since, signal.evidence.since) - round(signal.evidence.numbers.get(WAITED, 0) * MINUTE)
+    since = min(since, signal.evidence.since) - wait_of(signal)
     history = read_history(lake, [detector], detector.contract.version, since, until)
     history = replace(history, until=max(history.until, signal.time))
     traces: list[tuple[str, str]] = []

@@ -7,7 +7,7 @@ lasts as long as the harm: when that is over, it is published again, with the sa
 import hashlib
 import json
 from collections.abc import Mapping
-from typing import Annotated, Any, Final, Literal, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, WithJsonSchema
 from pydantic.alias_generators import to_camel
@@ -103,6 +103,9 @@ class Signal(_Part):
     def is_open(self, now: int) -> bool:
         """Return whether the harm continues at a time, in µs."""
         return self.ended is None or self.ended > now
+
+    def with_evidence(self, **fields: object) -> Self:
+        return self.model_copy(update={"evidence": self.evidence.model_copy(update=fields)})
 
     def to_bytes(self) -> bytes:
         """Return the signal as JSON, as it is on the wire and in the lake."""

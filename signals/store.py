@@ -26,7 +26,7 @@ QUIET: Final = 30 * MINUTE
 """Reports of a severe issue that are less than this apart belong to one signal, in µs."""
 
 _DIRECTORY: Final = "signals"
-_JUDGED: Final = "signals/judged"
+_EVALUATED: Final = "signals/judged"
 _SENT: Final = ".sent"
 _SUFFIX: Final = ".json"
 _ENDED: Final = ".ended"
@@ -119,6 +119,10 @@ class SignalStore:
             self._read([name])
         return is_new
 
+    def record(self, signal: Signal) -> bool:
+        """Raise a signal, or end it; return whether this call did."""
+        return self.add(signal) if signal.ended is None else self.end(signal)
+
     def unsent(self) -> list[Signal]:
         """Return what is not marked as published: signals, and their ends. The oldest is first. Raises DamagedFile."""
         names = self._storage.list(_DIRECTORY)
@@ -131,15 +135,15 @@ class SignalStore:
         """Mark the signal, or its end, as published."""
         self._storage.create_once(self._name(signal) + _ENDED * (signal.ended is not None) + _SENT, b"")
 
-    def judged(self) -> int | None:
-        """Return the event time up to which the rules were judged, in µs; None if there is no record of it."""
-        return max((int(name.rpartition("/")[2]) for name in self._storage.list(_JUDGED)), default=None)
+    def evaluated_through(self) -> int | None:
+        """Return the event time up to which the rules were evaluated, in µs; None if there is no record of it."""
+        return max((int(name.rpartition("/")[2]) for name in self._storage.list(_EVALUATED)), default=None)
 
-    def judge(self, time: int) -> None:
-        """Record that the rules were judged up to a time."""
-        name = f"{_JUDGED}/{time:016d}"
+    def mark_evaluated(self, time: int) -> None:
+        """Record that the rules were evaluated up to a time."""
+        name = f"{_EVALUATED}/{time:016d}"
         self._storage.create_once(name, b"")
-        self._storage.delete(*(other for other in self._storage.list(_JUDGED) if other < name))
+        self._storage.delete(*(other for other in self._storage.list(_EVALUATED) if other < name))
 
     def _list(self, flag_key: str | None) -> list[str]:
         """Return the names of the files that may be about a flag."""
@@ -166,10 +170,9 @@ class SignalStore:
         """Yield each signal that was read or written, in its last state."""
         files = dict(self._files)  # another thread may add to them
         for name, signal in files.items():
-            if not name.endswith(_ENDED) and name + _ENDED not in files:
-                is_daily = name.endswith(f"/{signal.id}")
-                yield signal.model_copy(update={"ended": signal.time + _LASTED}) if is_daily else signal
-            elif name.endswith(_ENDED):
+            if name.endswith(f"/{signal.id}") and name + _ENDED not in files:
+                yield signal.model_copy(update={"ended": signal.time + _LASTED})
+            elif name + _ENDED not in files:
                 yield signal
 
     def has(self, signal: Signal) -> bool:

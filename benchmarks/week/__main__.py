@@ -25,7 +25,7 @@ from pipeline.flags_in_use import FlagsInUse
 from pipeline.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
-from signals.evaluation.windows import Evaluator
+from signals.evaluation.windows import WindowEvaluator
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
@@ -75,7 +75,7 @@ class _Workers:
         self._reporter.use(self._book)
         store = SignalStore(storage)
         self._comparisons = ComparisonEvaluator(storage, store)
-        self._evaluator = Evaluator(
+        self._evaluator = WindowEvaluator(
             storage,
             store,
             topics=lambda: self._lake.topics(clock.at),

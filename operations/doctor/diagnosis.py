@@ -7,11 +7,12 @@ from typing import Final
 from contracts.errors import ContractError, SettingsError
 from operations.dead_letters.reading import parse_moment
 from operations.doctor.clocks import check_clocks
+from operations.doctor.exposures import check_exposures
 from operations.doctor.findings import Detail, Diagnosis, Finding, Fine, Result
 from operations.doctor.metrics import check_metrics
 from operations.doctor.records import check_fields, check_keys, check_partitioners, check_refusals, check_topics
 from operations.doctor.requests import check_attempts
-from operations.doctor.rules import check_exposures, check_rules
+from operations.doctor.rollback_rules import check_rules
 from operations.doctor.sample import Extent, FlagSample, TopicsSample, take_sample
 from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations

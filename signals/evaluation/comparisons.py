@@ -8,7 +8,7 @@ import hashlib
 import json
 import logging
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 import msgspec
@@ -18,11 +18,11 @@ from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError, UnreadableTable
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
-from signals.evaluation.warehouse import add_table_rows
 from signals.rule_progress import Rules, kind_of_rule, read_progress
 from signals.rules.against_control import AgainstControl
 from signals.rules.comparison import Comparison
 from signals.rules.detector import SavedState, TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.signal import Scope, Signal
 from signals.store import SignalStore
@@ -30,6 +30,7 @@ from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
 from sinks.unit_values.observations import Observations
+from sinks.warehouse.observations import add_table_rows
 
 log = logging.getLogger(__name__)
 
@@ -39,15 +40,14 @@ _LONGEST_GAP: Final = 10 * MINUTE
 """Of event time between two calls. After a longer one, another worker may have evaluated the rules."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Record:
+class _Record(msgspec.Struct, frozen=True):
     """What the lake keeps of a rule and candidate."""
 
     routes: str
     """What both variations ran. Units from before a change say nothing about the new routes."""
     question: str
-    """The metric and the margin. After a change, the units in memory are judged again."""
-    carried: SavedState
+    """The metric and the margin. After a change, the units in memory are evaluated again."""
+    state: SavedState = msgspec.field(name="carried")
     version: str = ""
     """Of the flag file; records of 0.3.0 and earlier have none."""
 
@@ -118,21 +118,18 @@ class ComparisonEvaluator:
     def _look(self, detector: AgainstControl[Any], seen: Observations, look: int) -> Iterator[Signal]:
         records = self._read_records(detector, look) if isinstance(detector, Comparison) else {}
         known = self._signals.newest(detector.contract.flag_key, detector.name)
-        states = {scope: record.carried for scope, record in records.items()}
-        stretch = TimeRange(look - detector.interval, look, one_in=self._recent.one_in(detector), states=states)
+        states = {scope: record.state for scope, record in records.items()}
+        time_range = TimeRange(look - detector.interval, look, one_in=self._recent.one_in(detector), states=states)
         if detector.reads_warehouse and len(seen):
             seen, known_until = add_table_rows(self._lake, detector.metric, seen, self._read_until)
-            stretch = stretch._replace(known_until=known_until)
+            time_range = time_range._replace(known_until=known_until)
 
         settled: dict[Scope, SavedState] = {}
-        for signal in detector.episodes(seen, stretch, known, settled):
-            store = self._signals.add if signal.ended is None else self._signals.end
-            if store(signal):
-                yield signal
+        yield from filter(self._signals.record, episodes(detector, seen, time_range, known, settled))
 
         if self._looked[detector] // HOUR < look // HOUR:
             for scope, state in settled.items():
-                self._save(scope, replace(records[scope], carried=state))
+                self._save(scope, msgspec.structs.replace(records[scope], state=state))
         self._looked[detector] = look
 
     def _note_progress(self, until: int) -> None:
@@ -159,7 +156,7 @@ class ComparisonEvaluator:
             record = _Record(
                 routes=json.dumps([(each.model_route, each.prompt_version, each.retrieval_profile) for each in routes]),
                 question=repr((*parts, detector.rule.worse_by)),
-                carried=SavedState(0),
+                state=SavedState(0),
                 version=contract.version,
             )
             scope = detector.scope(candidate)
@@ -170,10 +167,10 @@ class ComparisonEvaluator:
             if not is_same_test:
                 state = SavedState(look)
             elif saved.question != record.question:
-                state = SavedState(saved.carried.through)
+                state = SavedState(saved.state.through)
             else:
-                state = saved.carried
-            records[scope] = replace(record, carried=state)
+                state = saved.state
+            records[scope] = msgspec.structs.replace(record, state=state)
             self._save(scope, records[scope])
         return records
 

@@ -43,6 +43,9 @@ class Wanted(NamedTuple):
     windows: Mapping[str, int]
     """The metric window in µs of each flag that also needs the events in tables."""
 
+    def is_in(self, segment: SegmentRef) -> bool:
+        return any(latest >= self.since and flag in self.flags for flag, latest in segment.flags.items())
+
 
 @dataclass(frozen=True, slots=True)
 class Position:
@@ -59,6 +62,11 @@ class Position:
     @property
     def next_offsets(self) -> dict[str, int]:
         return {topic.name: topic.next_offset for topic in self.manifest.topics.values()} if self.manifest else {}
+
+    def is_before(self, segment: SegmentRef) -> bool:
+        """Return whether a segment may have unread events."""
+        first = self.next_offsets
+        return not first or any(last >= first.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
 
 @dataclass(slots=True)
@@ -110,12 +118,7 @@ class NewEvents:
     ) -> list[FileRef | SegmentRef]:
         """Return the files that may have unread events: the oldest first, and those without a flag last."""
         wanted, first = self.wanted, position.next_offsets
-        segments = []
-        for segment in manifest.segments:
-            is_wanted = any(latest >= wanted.since and flag in wanted.flags for flag, latest in segment.flags.items())
-            is_unread = not first or any(last >= first.get(topic, 0) for topic, (_, last) in segment.offsets.items())
-            if is_wanted and is_unread:
-                segments.append(segment)
+        segments = [segment for segment in manifest.segments if wanted.is_in(segment) and position.is_before(segment)]
 
         files = sorted(tables, key=day_of)
         without_flag = [file for file in files if file.table == WITHOUT_FLAG]
@@ -123,11 +126,8 @@ class NewEvents:
             return [*segments, *without_flag]  # no close has seen an unread event
 
         tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
-        closed = [
-            file
-            for file in files
-            if file.table != WITHOUT_FLAG and tags.intersection((file.flag_tags or ANY_FLAG).split())
-        ]
+        with_flag = [file for file in files if file.table != WITHOUT_FLAG]
+        closed = [file for file in with_flag if tags.intersection((file.flag_tags or ANY_FLAG).split())]
         return [*closed, *segments, *without_flag]
 
     def _list_archived(self, manifest: Manifest, position: Position) -> Sequence[FileRef]:
@@ -158,9 +158,8 @@ class NewEvents:
         for events in batches:
             is_new = times(events["event_time"]) >= self.wanted.since
             if first:
-                is_new &= events["offset"].to_numpy() >= Coded.of(events["topic"]).numbers(
-                    lambda topic: first.get(topic, 0)
-                )
+                first_unread = Coded.of(events["topic"]).numbers(lambda topic: first.get(topic, 0))
+                is_new &= events["offset"].to_numpy() >= first_unread
                 is_new &= events[generation].fill_null(manifest.generation).to_numpy() == manifest.generation
             if is_new.any():
                 kept = events if source == WITHOUT_FLAG or not first else events.drop_columns(_PLACE.names)

@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 
 from signals.evaluation.new_events import SEGMENTS, WITHOUT_FLAG, NewEvents, Position, Wanted
-from signals.rules.detector import Detector
+from signals.rules.detector import Detector, columns_of_all
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Coded
 from sinks.storage import Storage
@@ -90,7 +90,7 @@ class RecentEvents:
         """Add the events after some positions, and return the next ones. An error leaves all as it was."""
         wanted = Wanted(
             since=since - max(detector.reach for detector in detectors),
-            columns={column for detector in detectors for column in detector.columns},
+            columns=columns_of_all(detectors),
             flags={detector.contract.flag_key for detector in detectors},
             windows={each.contract.flag_key: each.contract.window_us for each in detectors if each.reads_tables},
         )
@@ -122,7 +122,8 @@ class RecentEvents:
 
     def _is_sparse(self, kept: _Kept) -> bool:
         """Return whether a sample has become so small that more units would fit again."""
-        return kept.one_in > 1 and len(kept) < min(self._max_events, _MAX_TOTAL / len(self._kept)) / 8
+        allowed = min(self._max_events, _MAX_TOTAL / len(self._kept))
+        return kept.one_in > 1 and len(kept) < allowed / 8
 
 
 def sampled(seen: Observations, one_in: int) -> Observations:
@@ -136,7 +137,7 @@ def _observe(
     readers = [detector for detector in detectors if source == SEGMENTS or detector.reads_tables]
     if source == WITHOUT_FLAG:
         for detector in readers:
-            yield detector, detector.observe_without_flag(events)
+            yield detector, detector.observe(events)
         return
 
     groups = Coded.of(events["flag_key"]).paired(Coded.of(events["kind"]))

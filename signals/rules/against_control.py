@@ -7,15 +7,15 @@ from typing import ClassVar, Self, TypeVar
 import pyarrow as pa
 
 from contracts.changes import is_shared_change
-from contracts.durations import MINUTE
 from contracts.flag_files import ComparisonRule, SegmentRule
 from contracts.flags import Contract, Metric, Ratio
-from signals.rules.detector import WAITED, Detector, by_variation
+from signals.rules.detector import Detector, wait_of
+from signals.rules.queries import by_variation
 from signals.signal import Signal
 from signals.statistics.cohorts import Sample
 from sinks.formats.arrays import Integers
-from sinks.unit_values.observations import Observations, together
-from sinks.unit_values.observing import columns_of, observe_exposures, observe_readings
+from sinks.unit_values.observations import Observations
+from sinks.unit_values.observing import columns_of, observe_metric
 from sinks.unit_values.query import Question, overall_sql, units_sql
 from sinks.unit_values.timeline import Entries
 
@@ -56,11 +56,7 @@ class AgainstControl(Detector[_Rule]):
         return replace(self, other_tests=frozenset(version.version for version in own if not is_same_test(version)))
 
     def observe(self, events: pa.Table) -> Observations:
-        exposures = observe_exposures(self.contract, self.metric, events, self.label)
-        return together([exposures, observe_readings(self.contract, self.metric, events)])
-
-    def observe_without_flag(self, events: pa.Table) -> Observations:
-        return observe_readings(self.contract, self.metric, events)
+        return observe_metric(self.contract, self.metric, events, self.label)
 
     def label(self, events: pa.Table) -> Integers | int:  # noqa: ARG002
         """Return the segment of each event."""
@@ -81,10 +77,8 @@ class AgainstControl(Detector[_Rule]):
         return by_variation(self.affected(signal)[0], f"{overall_sql(self.metric)} AS value")
 
     def affected(self, signal: Signal) -> tuple[str, str]:
-        evidence = signal.evidence
-        entered_until = evidence.until - round(evidence.numbers.get(WAITED, 0) * MINUTE)
-        attribute, _, segment = (signal.segment or "").partition("=")
-        question = Question(
-            "entries", evidence.since, entered_until, evidence.until, (attribute, segment) if segment else None
-        )
+        since, until = signal.evidence.since, signal.evidence.until
+        attribute, _, value = (signal.segment or "").partition("=")
+        segment = (attribute, value) if value else None
+        question = Question("entries", since, until - wait_of(signal), until, segment)
         return units_sql(self.contract, self.metric, question), "-value" if self.metric.goal == "increase" else "value"

@@ -4,7 +4,7 @@ Control's values are made worse by the margin. An e-detector then tests whether 
 """
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple, Self
@@ -15,13 +15,12 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.figures import amount, duration
 from contracts.flag_files import ComparisonRule
 from signals.rules.against_control import AgainstControl
-from signals.rules.detector import SavedState, Scale, TimeRange, Watch, waited
+from signals.rules.detector import Numbers, SavedState, Scale, TimeRange, Watch, waited
 from signals.signal import Signal
 from signals.statistics.cohorts import LONGEST_COHORT, SHORTEST_COHORT, Sample, z_of_shares
 from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
 from signals.statistics.rollbacks import is_abandoned, is_rolled_back
-from signals.statistics.spans import SLOW_STEP
-from signals.statistics.windows import STEP
+from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.formats.arrays import Booleans, Integers
 from sinks.unit_values.observations import Floats, Observations
 from sinks.unit_values.timeline import Entries, Timeline, may_wait, period_of
@@ -88,37 +87,39 @@ class Comparison(AgainstControl[ComparisonRule]):
         rules = sum(isinstance(rule, ComparisonRule) for rule in self.contract.rollback_rules.values())
         return math.log(rules * len(self.candidates) / _ALPHA)
 
-    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
-        times = stretch.ends(self.interval)
+    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        times = time_range.ends(self.interval)
         if not len(times):
             return
-        times = times[:: -math.ceil(len(times) / stretch.most_looks)][::-1]
+        times = times[:: -math.ceil(len(times) / time_range.most_looks)][::-1]
         timeline = Timeline(self.contract, self.metric, seen)
         entries = timeline.repeated_entries()
 
         for name in self.candidates:
-            test = _Test(self, timeline, entries, self.number_of(name), stretch, stretch.state_of(self.scope(name)))
+            test = _Test(
+                self, timeline, entries, self.number_of(name), time_range, time_range.state_of(self.scope(name))
+            )
             evidence, onset, units, loss, recovered_since = np.array([test.look(at) for at in times.tolist()]).T
             is_gone = is_abandoned(timeline.tested, test.candidate, times)
+            since = onset.astype(np.int64)
             yield Watch(
                 detector=self,
                 variation=name,
-                since=onset.astype(np.int64),
+                since=since,
                 until=times,
-                closeness=np.where(is_gone, 0, np.maximum(evidence, 0) / self.needed),
-                numbers={"units": units * stretch.one_in},
-                is_over=partial(test.is_over, times, is_gone, recovered_since),
+                fires=(evidence >= self.needed) & ~is_gone,
+                units=units * time_range.one_in,
                 curve=loss,
-                describe=test.describe,
+                describe=partial(test.describe, since, times),
+                is_over=partial(test.is_over, times, is_gone, recovered_since),
                 state=test.state,
             )
 
     def summary(self, signal: Signal) -> str:
         numbers, margin = signal.evidence.numbers, self.rule.worse_by
         is_share = self.metric.kind == "proportion"
-        value, control = (
-            amount(numbers.get(name), "proportion" if is_share else "mean") for name in ("value", "control")
-        )
+        kind: Final = "proportion" if is_share else "mean"
+        value, control = amount(numbers.get("value"), kind), amount(numbers.get("control"), kind)
         allowed = amount(margin.amount, "points") if is_share and not margin.is_relative else str(margin)
         units = f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation}"
         span = duration(signal.time - signal.evidence.since)
@@ -160,14 +161,14 @@ class _Test:
     timeline: Timeline
     entries: Entries
     candidate: int
-    stretch: TimeRange
+    time_range: TimeRange
     state: SavedState
     _lasting_errors: dict[int, float] = field(default_factory=dict)
 
     def look(self, at: int) -> _Look:
         """Test the open cohorts, and settle those that are past the horizon."""
         detector = self.detector
-        at = min(at, self.stretch.known_until)
+        at = min(at, self.time_range.known_until)
         sample = self._sample(max(self.state.through, at - detector.reach), at)
         if not len(sample.time):
             return _Look(0, at)
@@ -189,16 +190,13 @@ class _Test:
             recovered_since=cohorts.since[is_recovered].max(initial=0),
         )
 
-    def describe(self, since: int, until: int) -> Mapping[str, float]:
-        """Return the figures of a signal. Each unit counts once, from its first exposure since the onset."""
+    def describe(self, onsets: Integers, looks: Integers, number: int) -> Numbers:
+        """Return the numbers of a look. Each unit counts once, from its first exposure since the onset."""
+        since, at = int(onsets[number]), int(looks[number])
+        entered_until = min(at, self.time_range.known_until) - self.timeline.wait
         entries = self.timeline.first_entries(since)
-        entered_until = min(until, self.stretch.known_until) - self.timeline.wait
-        numbers = self.detector.sample(
-            entries, entries.between(since, entered_until, self._variations), until
-        ).describe()
-        if (one_in := self.stretch.one_in) > 1:
-            numbers |= {name: numbers[name] * one_in for name in ("units", "control_units")} | {"one_in": one_in}
-        return numbers | waited(until - entered_until)
+        sample = self.detector.sample(entries, entries.between(since, entered_until, self._variations), at)
+        return self.time_range.scale_up(sample.describe()) | waited(at - entered_until)
 
     def is_over(self, looks: Integers, is_gone: Booleans, recovered_since: Floats, signal: Signal) -> Booleans:
         """Return at which looks the candidate has recovered, has no traffic, or was just rolled back."""

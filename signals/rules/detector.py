@@ -1,12 +1,12 @@
 """What the detectors of all kinds of rollback rules have in common. Pure.
 
-A detector judges one rule of a flag file on any stretch of events. Workers judge the last hours with it, and
-`evidence backtest` the history of a lake; the same events give the same answer.
+A detector evaluates one rule of a flag file on any events: those of the last hours in workers, and the history of a
+lake in `evidence backtest`.
 """
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Generic, Literal, NamedTuple, Self, TypeVar
@@ -19,28 +19,19 @@ from contracts.columns import Kind
 from contracts.durations import MINUTE
 from contracts.flag_files import RollbackRule
 from contracts.flags import Contract
-from contracts.times import format_time
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Scope, Signal, signal_id
-from signals.statistics.windows import NEVER, STEP
+from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers, times
-from sinks.query.sql_text import literal
-from sinks.unit_values.observations import Floats, Observations, together
-from sinks.unit_values.observing import observe_rows
+from sinks.unit_values.observations import NEVER, Floats, Observations
+from sinks.unit_values.observing import BASIC_COLUMNS
 
-WATCHED: Final = [
-    *("kind", "event_time", "record_time", "unit_id", "variation", "event", "model_route", "contract_version"),
-    *("fallback_used", "failed", "cancelled", "values", "guardrail", "severity", "confirmed", "segments"),
-    *("attributes", "event_id", "checksum", "trace_id", "assignment_unit"),
-    *("prompt_version", "retrieval_profile", "settings"),
-]
-"""The columns of events that detectors read, as in `contracts.columns.EVENT`."""
+Numbers = dict[str, float]
+"""The evidence of a signal; NaN for what is not known."""
 
 WAITED: Final = "waited_minutes"
 """Among the numbers of a signal: how long after their entry units counted, if not at once."""
 
-LEAST_UNITS: Final = 100
-"""In a sample, before it shows how many units a rule has."""
-
+_COUNTS: Final = frozenset({"units", "control_units", "target_units", "affected", "other_models"})
 
 Rule = TypeVar("Rule", bound=RollbackRule)
 
@@ -59,7 +50,7 @@ class TimeRange(NamedTuple):
 
     since: int
     until: int
-    after: Mapping[Scope, int] = MappingProxyType({})
+    restarts: Mapping[Scope, int] = MappingProxyType({})
     """When the last signal of a scope has ended: what happened before counts as harmless."""
     one_in: int = 1
     """Of how many units one was seen, chosen at random."""
@@ -72,12 +63,19 @@ class TimeRange(NamedTuple):
     def state_of(self, scope: Scope) -> SavedState:
         """Return what earlier units have shown. A scope starts over when its signal has ended."""
         state = self.states.get(scope, SavedState(0))
-        restart = self.after.get(scope, 0)
+        restart = self.restarts.get(scope, 0)
         return SavedState(restart) if restart > state.through else state
 
     def ends(self, step: int = STEP) -> Integers:
         """Return the ends of the windows."""
         return np.arange(self.since // step + 1, self.until // step + 1) * step
+
+    def scale_up(self, numbers: Numbers) -> Numbers:
+        """Return the numbers of a sample as estimates for all units."""
+        if self.one_in == 1:
+            return numbers
+        counts = {name: numbers[name] * self.one_in for name in numbers.keys() & _COUNTS}
+        return numbers | counts | {"one_in": self.one_in}
 
 
 class Scale(NamedTuple):
@@ -107,17 +105,15 @@ class Watch:
     """Where the numbers of each window begin, in µs."""
     until: Integers
     """Where each window ends, in µs; it excludes its end."""
-    closeness: Floats
-    """How close the rule comes to firing, from 0; it fires at 1 or more."""
-    numbers: Mapping[str, Floats]
-    """What was counted, for the evidence of a signal; NaN where it is not known."""
+    fires: Booleans
+    units: Floats
+    curve: Floats
+    """What the detector's `scale` describes; NaN with too few units."""
+    describe: Callable[[int], Numbers]
+    """Returns the evidence of the window with this number."""
     is_over: Callable[[Signal], Booleans]
     """Returns in which windows the harm of a signal is over."""
     segment: str | None = None
-    curve: Floats | None = None
-    """What a chart shows, if that is none of the numbers."""
-    describe: Callable[[int, int], Mapping[str, float]] | None = None
-    """Returns further numbers of the window with this start and end, which only a signal needs."""
     state: SavedState | None = None
     """What is settled after the last window."""
 
@@ -125,24 +121,16 @@ class Watch:
     def scope(self) -> Scope:
         return self.detector.scope(self.variation, self.segment)
 
-    def first(self, which: Booleans, after: int | None) -> int | None:
-        """Return the number of the first of these windows that ends after a time, in µs."""
-        found = np.flatnonzero(which & (self.until > after) if after is not None else which)
-        return int(found[0]) if len(found) else None
-
     def signal(self, window: int) -> Signal:
         """Return the signal that the rule raises if it fires in the window with this number."""
         since, until = int(self.since[window]), int(self.until[window])
-        numbers = {name: float(values[window]) for name, values in self.numbers.items()}
-        if self.describe:
-            numbers |= self.describe(since, until)
-        numbers = {name: value for name, value in numbers.items() if math.isfinite(value)}
+        numbers = {name: value for name, value in self.describe(window).items() if math.isfinite(value)}
         return self.detector.signal(self.variation, since, until, numbers, self.segment)
 
 
 @dataclass(frozen=True)
 class Detector(ABC, Generic[Rule]):
-    """Judges one rule of a flag file. Each kind of rule has a subclass, which is all that there is to know about it."""
+    """Evaluates one rule of a flag file. Each kind of rule has a subclass."""
 
     contract: Contract
     name: str
@@ -176,19 +164,9 @@ class Detector(ABC, Generic[Rule]):
         return replace(self, rule=rule)
 
     @property
+    @abstractmethod
     def columns(self) -> set[str]:
-        """Those of `WATCHED` that it needs."""
-        return {
-            "kind",
-            "event_time",
-            "record_time",
-            "unit_id",
-            "variation",
-            "values",
-            "guardrail",
-            "severity",
-            "confirmed",
-        }
+        """The columns of events that it needs, beside `BASIC_COLUMNS`."""
 
     def number_of(self, variation: str | None) -> int:
         """Return the number of a variation in observations."""
@@ -208,19 +186,11 @@ class Detector(ABC, Generic[Rule]):
 
     @abstractmethod
     def observe(self, events: pa.Table) -> Observations:
-        """Return what the rule needs of the events of its flag; the columns are `WATCHED`."""
-
-    def observe_without_flag(self, events: pa.Table) -> Observations:  # noqa: ARG002
-        """Return what the rule needs of rows of `unit_events`."""
-        return together([])
+        """Return what the rule needs of the events of its flag, or of rows of `unit_events`."""
 
     @abstractmethod
-    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
+    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
         """Yield what the rule sees of each variation, or of the whole flag."""
-
-    def misfits(self, events: pa.Table, units: int) -> Iterator[str]:  # noqa: ARG002
-        """Yield why the rule cannot work with the traffic of its flag, of which this is a sample with so many units."""
-        yield from ()
 
     @abstractmethod
     def summary(self, signal: Signal) -> str:
@@ -229,10 +199,6 @@ class Detector(ABC, Generic[Rule]):
     @abstractmethod
     def scale(self) -> Scale:
         """Return how a backtest shows what the rule measures."""
-
-    def measured(self, watch: Watch) -> Floats:
-        """Return in each window what `scale` describes."""
-        return watch.numbers[self.scale().measure] if watch.curve is None else watch.curve
 
     @abstractmethod
     def query(self, signal: Signal) -> str:
@@ -246,15 +212,7 @@ class Detector(ABC, Generic[Rule]):
         self, variation: str | None, since: int, until: int, numbers: Mapping[str, float], segment: str | None = None
     ) -> Signal:
         """Return the signal of the rule that fired at `until` on these numbers; times are µs."""
-        contract, rollback = self.contract, self.contract.flag.rollback
-        action = (contract.experiment and contract.experiment.rollback_action) or Action()
-        immediate, scoped = action.immediate, action.scoped
-        if rollback and variation == rollback.default_variation:
-            immediate = f"switch the feature off: {variation}, where a rollback leads, does harm itself"
-        elif numbers.get(TARGET_IS_HEALTHIER) == 0:
-            immediate = "look for a shared cause, such as a provider: a rollback would not help"
-        if scoped and segment:
-            scoped = f"{scoped} ({segment})"
+        contract = self.contract
         signal = Signal(
             id=signal_id(self.scope(variation, segment), until),
             flag_key=contract.flag_key,
@@ -272,57 +230,34 @@ class Detector(ABC, Generic[Rule]):
                 numbers={name: float(f"{value:.6g}") for name, value in numbers.items()},
                 bound=self.bound,
             ),
-            action=Action(immediate=immediate, scoped=scoped, aftercare=action.aftercare),
+            action=self._advise(variation, segment, numbers),
         )
         return signal.model_copy(update={"summary": self.summary(signal)})
 
-    def episodes(
-        self,
-        seen: Observations,
-        stretch: TimeRange,
-        known: Mapping[Scope, Signal],
-        settled: dict[Scope, SavedState] | None = None,
-    ) -> Iterator[Signal]:
-        """Yield each signal when it is raised, and once more when it has ended.
+    def _advise(self, variation: str | None, segment: str | None, numbers: Mapping[str, float]) -> Action:
+        """Return the flag file's action, unless a rollback would not help."""
+        experiment, rollback = self.contract.experiment, self.contract.flag.rollback
+        action = (experiment and experiment.rollback_action) or Action()
+        immediate = action.immediate
+        if rollback and variation == rollback.default_variation:
+            immediate = f"switch the feature off: {variation}, where a rollback leads, does harm itself"
+        elif numbers.get(TARGET_IS_HEALTHIER) == 0:
+            immediate = "look for a shared cause, such as a provider: a rollback would not help"
 
-        `known` has the last signal of each scope. While one is open, its scope has no other. Once it has ended, what
-        was harmful before does not raise the next one, so the rule is judged again for this scope. `settled`
-        receives the states from which a later time range can go on.
-        """
-        newest, ended = dict(known), None
-        while ended is None or ended:
-            after = {scope: signal.ended for scope, signal in newest.items() if signal.ended is not None}
-            again, ended = ended, set[Scope]()
-            for watch in self.watch(seen, stretch._replace(after=after)):
-                if again is not None and watch.scope not in again:
-                    continue
-                if settled is not None and watch.state:
-                    settled[watch.scope] = watch.state
-                signal = newest.get(watch.scope)
-                if signal is None or signal.ended is not None:
-                    begins = watch.first(watch.closeness >= 1, signal.ended if signal else None)
-                    if begins is None:
-                        continue
-                    signal = newest[watch.scope] = watch.signal(begins)
-                    yield signal
-                ends = watch.first(watch.is_over(signal), signal.time)
-                if ends is not None:
-                    signal = newest[watch.scope] = signal.model_copy(update={"ended": int(watch.until[ends])})
-                    yield signal
-                    ended.add(watch.scope)
-
-    def as_observations(
-        self, events: pa.Table, value: Floats | None = None, time: Integers | None = None
-    ) -> Observations:
-        """Return events with these values, or 1, and times, without those whose variation the flag file lacks."""
-        seen = observe_rows(self.contract, events)
-        seen.value = np.ones(len(events)) if value is None else value
-        if time is not None:
-            seen.time = time
-        return seen.at(seen.variation >= 0)
+        scoped = f"{action.scoped} ({segment})" if action.scoped and segment else action.scoped
+        return Action(immediate=immediate, scoped=scoped, aftercare=action.aftercare)
 
 
-def waited(length: int) -> dict[str, float]:
+def columns_of_all(detectors: Iterable[Detector[Any]]) -> frozenset[str]:
+    return BASIC_COLUMNS.union(*(detector.columns for detector in detectors))
+
+
+def wait_of(signal: Signal) -> int:
+    """Return how long after their entry the units of a signal counted, in µs."""
+    return round(signal.evidence.numbers.get(WAITED, 0) * MINUTE)
+
+
+def waited(length: int) -> Numbers:
     """Return the number that says so if units counted only some µs after their entry."""
     return {WAITED: length / MINUTE} if length else {}
 
@@ -330,20 +265,3 @@ def waited(length: int) -> dict[str, float]:
 def published_at(events: pa.Table) -> Integers:
     """Return when each event was published, or happened if that is later or the only time that is known, in µs."""
     return np.maximum(times(pc.coalesce(events["record_time"], events["event_time"])), times(events["event_time"]))
-
-
-def events_of(signal: Signal, which: str, before: int = 0, after: int = 0) -> str:
-    """Return the condition for the events of the signal's window, with so many µs before and after it, in SQL."""
-    return f"flag_key = {literal(signal.flag_key)} AND {which}\n    AND {during(signal, before, after)}"
-
-
-def during(signal: Signal, before: int = 0, after: int = 0) -> str:
-    """Return the condition for the time of the signal's window, with so many µs before and after it, in SQL."""
-    since, until = signal.evidence.since - before, signal.evidence.until + after
-    return f"event_time >= '{format_time(since)}' AND event_time < '{format_time(until)}'"
-
-
-def by_variation(units: str, value: str) -> str:
-    """Return a query for the number of units in each variation, and a value; `units` is the start that defines them."""
-    columns = f"variation, count(DISTINCT unit_id) AS units, {value}"
-    return f"{units}\nSELECT {columns}\nFROM units GROUP BY variation ORDER BY variation"

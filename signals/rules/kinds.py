@@ -1,4 +1,4 @@
-"""The kinds of rollback rules. Each has a module that describes it: how it is judged, and how signals speak of it."""
+"""The kinds of rollback rules."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -15,10 +15,9 @@ from contracts.flag_files import (
 from contracts.flags import Contract
 from signals.rules.comparison import Comparison
 from signals.rules.detector import Detector
-from signals.rules.fallbacks import Fallbacks
 from signals.rules.metric_threshold import MetricThreshold
 from signals.rules.missing_telemetry import MissingTelemetry
-from signals.rules.requests import Failures
+from signals.rules.requests import Failures, Fallbacks
 from signals.rules.segment_harm import SegmentHarm
 from signals.rules.severe_issue import SevereIssue
 

@@ -5,17 +5,19 @@ from typing import Final
 import pyarrow as pa
 
 from contracts.columns import Kind
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR
 from contracts.figures import percent
 from contracts.flag_files import MetricRule
 from contracts.flags import Metric
-from signals.rules.detector import WAITED, Scale, by_variation
+from signals.rules.detector import WAITED, Scale, wait_of
+from signals.rules.queries import by_variation
 from signals.rules.thresholds import Threshold, round_numbers
 from signals.signal import Signal
-from signals.statistics.spans import LONGEST_SPAN, spans
+from signals.statistics.threshold_test import LONGEST_SPAN, span_lengths
 from signals.statistics.windows import STEP
-from sinks.unit_values.observations import Observations, together
-from sinks.unit_values.observing import columns_of, observe_exposures, observe_readings
+from sinks.formats.arrays import Integers
+from sinks.unit_values.observations import Observations
+from sinks.unit_values.observing import columns_of, observe_metric
 from sinks.unit_values.query import Question, units_sql
 from sinks.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
 from sinks.unit_values.timeline import Timeline, improves_with_events
@@ -46,22 +48,18 @@ class MetricThreshold(Threshold[MetricRule]):
         return columns_of(self.metric)
 
     @property
-    def lengths(self) -> list[int]:
+    def lengths(self) -> Integers:
         """Units without an event count as healthy so far. So some span must be long enough for their events to come."""
         if self.metric.missing is None or self._is_bad_without_event:
             return super().lengths
-        return spans(self.rule.window, min(max(3 * self.metric.window_us, LONGEST_SPAN), _SLOWEST_EVENTS))
+        return span_lengths(self.rule.window, min(max(3 * self.metric.window_us, LONGEST_SPAN), _SLOWEST_EVENTS))
 
     @property
     def reach(self) -> int:
         return super().reach + self._lead_time
 
     def observe(self, events: pa.Table) -> Observations:
-        exposures = observe_exposures(self.contract, self.metric, events)
-        return together([exposures, observe_readings(self.contract, self.metric, events)])
-
-    def observe_without_flag(self, events: pa.Table) -> Observations:
-        return observe_readings(self.contract, self.metric, events)
+        return observe_metric(self.contract, self.metric, events)
 
     def units(self, seen: Observations, since: int) -> SlidingUnits:
         """Return the units at once, unless later events could bring them back within the threshold."""
@@ -97,23 +95,19 @@ class MetricThreshold(Threshold[MetricRule]):
         return f"{name} was {self.bound_field} {bound:g} for {share} of {units}{latest}; the limit is {limit}"
 
     def scale(self) -> Scale:
-        bound, name, kind = self.bound, self.rule.metric, self.metric.kind
+        rule, bound, kind = self.rule, self.bound, self.metric.kind
+        highest = 0.99 if kind == "proportion" else bound * 100
+        bounds = sorted(round_numbers(bound / 100, highest), reverse=not self.is_upper) if bound > 0 else []
+        if kind == "mean":
+            return Scale(
+                f"Mean {rule.metric}", "mean", bound, rule.window, rule.minimum_units, bounds, self.bound_field
+            )
+
         counted = "Calls" if self.metric.per_call else "Units"
-        titles = {
-            "mean": f"Mean {name}",
-            "proportion": f"{counted} {'with' if self.is_upper else 'without'} {name}",
-            "quantile": f"{counted} with {name} {self.bound_field} {bound:,g}",
-        }
-        bounds = round_numbers(bound / 100, 0.99 if kind == "proportion" else bound * 100) if bound > 0 else []
-        return Scale(
-            title=titles[kind],
-            measure="mean" if kind == "mean" else "share",
-            limit=bound if kind == "mean" else self.allowed,
-            window=self.rule.window,
-            units=self.rule.minimum_units,
-            bounds=bounds if self.is_upper else bounds[::-1],
-            worse="below" if kind == "mean" and not self.is_upper else "above",
-        )
+        title = f"{counted} with {rule.metric} {self.bound_field} {bound:,g}"
+        if kind == "proportion":
+            title = f"{counted} {'with' if self.is_upper else 'without'} {rule.metric}"
+        return Scale(title, "share", self.allowed, rule.window, rule.minimum_units, bounds)
 
     def query(self, signal: Signal) -> str:
         figures = {
@@ -125,7 +119,7 @@ class MetricThreshold(Threshold[MetricRule]):
 
     def affected(self, signal: Signal) -> tuple[str, str]:
         since, until = signal.evidence.since, signal.evidence.until
-        if wait := round(signal.evidence.numbers.get(WAITED, 0) * MINUTE):
+        if wait := wait_of(signal):
             question = Question("ended windows", since - wait, until - wait, until)
         else:
             question = Question("outcomes" if self.metric.missing is None else "exposures", since, until, until)

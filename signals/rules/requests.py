@@ -1,116 +1,42 @@
-"""Detects too many failed requests: `{failed: true, above: 0.05, window: 15m}`. Fallback rules share its base. Pure."""
+"""Detects too many failed requests or fallbacks: `{failed: true, above: 0.05, window: 15m}`. Pure."""
 
 from abc import abstractmethod
-from dataclasses import replace
-from enum import IntEnum
 from typing import ClassVar, Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from contracts.figures import percent
 from contracts.flag_files import FailureRule, FallbackRule
-from contracts.flags import REPORTED, Metric
-from signals.rules.detector import Scale, by_variation, during, events_of
+from signals.rules.detector import Numbers, Scale
+from signals.rules.queries import by_variation, during, events_of
 from signals.rules.thresholds import Threshold, round_numbers
 from signals.signal import Signal
-from signals.statistics.windows import NEVER
-from sinks.formats.arrays import Booleans, Coded
+from sinks.unit_values import attempts, fallbacks
 from sinks.unit_values.observations import Observations, together
-from sinks.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
-from sinks.unit_values.query import is_excluded_sql
-from sinks.unit_values.requests import NO_TRACE, find_evaluations, find_last_attempts
+from sinks.unit_values.observing import of_kind
 from sinks.unit_values.sliding import SlidingUnits
-
-_ATTEMPTS: Final = """\
-WITH attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
-  SELECT *, coalesce({route}) IS NOT NULL AS names_route
-  FROM source.records
-  WHERE {events}
-    AND NOT {is_excluded}
-  QUALIFY names_route OR NOT bool_or(names_route AND NOT fallback_used) OVER (PARTITION BY variation)
-    OR bool_or(fallback_used OR failed OR cancelled) OVER (PARTITION BY variation, event, names_route)
-)"""
-
-_FAILED: Final = """\
-requests AS (  -- the last attempt of each
-  FROM attempts
-  QUALIFY 1 = row_number() OVER (
-    PARTITION BY variation, unit_id, coalesce(trace_id, copy::VARCHAR)
-    ORDER BY event_time DESC, failed IS TRUE, cancelled IS TRUE
-  )
-), units AS (
-  SELECT variation, unit_id, avg((({has_failed}) IS TRUE)::DOUBLE) AS value
-  FROM requests
-  WHERE {span}
-  GROUP BY variation, unit_id
-)"""
 
 _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 
-
-class _Mark(IntEnum):
-    """The bits of an exposure's label."""
-
-    NAMES_ROUTE = 1
-    FALLBACK_USED = 2
-    FAILED = 4
-    CANCELLED = 8
+_OTHER_MODELS: Final = "other_models"
 
 
-class RequestThreshold(Threshold[_Rule]):
-    """A threshold on what became of requests."""
-
+class _RequestThreshold(Threshold[_Rule]):
     reads = "exposure"
     title: ClassVar[str]
 
-    @property
-    def columns(self) -> set[str]:
-        return {
-            "kind",
-            "event",
-            "event_time",
-            "unit_id",
-            "variation",
-            "segments",
-            "fallback_used",
-            "failed",
-            "cancelled",
-            *REPORTED,
-        }
-
     @abstractmethod
-    def complete(self, attempts: Observations, exposures: pa.Table) -> Observations:
-        """Add what only this rule needs of the exposures."""
+    def observe_exposures(self, exposures: pa.Table) -> Observations:
+        """Return the attempts of requests."""
 
     @abstractmethod
     def units_sql(self, signal: Signal) -> str:
         """Return the SQL that defines `units`, given `attempts`."""
 
     def observe(self, events: pa.Table) -> Observations:
-        """Return the exposures, with their marks as label, and the name of their event as rank."""
-        is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
-        if not is_exposure.any():
-            return together([])
-        exposures = events if is_exposure.all() else events.filter(pa.array(is_exposure))
-        attempts = replace(observe_rows(self.contract, exposures), rank=hash_texts(exposures["event"]))
-        for column in REPORTED:
-            attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE
-        for mark in (_Mark.FALLBACK_USED, _Mark.FAILED, _Mark.CANCELLED):
-            attempts.label[is_set(exposures[mark.name.lower()])] |= mark.value
-        return self.complete(attempts, exposures).at((attempts.variation >= 0) & ~is_excluded(self.contract, exposures))
-
-    def attempts(self, seen: Observations, since: int) -> Observations:
-        """Return the exposures from a time on that are no flag evaluations."""
-        is_evaluation = find_evaluations(
-            seen.variation,
-            seen.rank,
-            names_route=_has(seen, _Mark.NAMES_ROUTE),
-            fell_back=_has(seen, _Mark.FALLBACK_USED),
-            is_unanswered=_has(seen, _Mark.FAILED | _Mark.CANCELLED),
-        )
-        return seen.at(~is_evaluation & (seen.time >= since))
+        exposures = of_kind(events, "exposure")
+        return self.observe_exposures(exposures) if len(exposures) else together([])
 
     def scale(self) -> Scale:
         rule = self.rule
@@ -120,41 +46,26 @@ class RequestThreshold(Threshold[_Rule]):
         return by_variation(self.affected(signal)[0], "avg(value) AS share")
 
     def affected(self, signal: Signal) -> tuple[str, str]:
-        events = events_of(signal, "kind = 'exposure'", before=self.reach, after=self.rule.window)
-        attempts = _ATTEMPTS.format(
-            route=", ".join(REPORTED), events=events, is_excluded=is_excluded_sql(self.contract)
-        )
-        return f"{attempts}, {self.units_sql(signal)}", "nullif(value, 0)"
+        exposures = events_of(signal, "kind = 'exposure'", before=self.reach, after=self.rule.window)
+        return f"{attempts.attempts_sql(self.contract, exposures)}, {self.units_sql(signal)}", "nullif(value, 0)"
 
 
-class Failures(RequestThreshold[FailureRule]):
-    """Compares the failure rate, as `sinks.unit_values.requests` defines it, with a threshold."""
+class Failures(_RequestThreshold[FailureRule]):
+    """Compares the failure rate with a threshold."""
 
     kind = "failures"
     title = "Requests that failed"
-    metric = Metric("failed", "", "failed", "proportion", "mean", NEVER, "decrease")
+    metric = attempts.FAILURE_RATE
+    columns = attempts.FAILURE_COLUMNS
 
-    @property
-    def columns(self) -> set[str]:
-        return super().columns | {"trace_id", "event_id", "checksum", "values"}
-
-    def complete(self, attempts: Observations, exposures: pa.Table) -> Observations:
-        trace = hash_texts(exposures["trace_id"])
-        has_failed = _has(attempts, _Mark.FAILED | _Mark.CANCELLED * self.rule.cancelled)
-        return replace(
-            attempts, value=has_failed.astype(float), key=np.where(trace == NO_TRACE, duplicate_keys(exposures), trace)
-        )
+    def observe_exposures(self, exposures: pa.Table) -> Observations:
+        return attempts.observe_failures(self.contract, exposures, with_cancelled=self.rule.cancelled)
 
     def units(self, seen: Observations, since: int) -> SlidingUnits:
-        rows = self.attempts(seen, since)
-        failed, cancelled = _has(rows, _Mark.FAILED), _has(rows, _Mark.CANCELLED)
-        last = find_last_attempts(rows.unit, rows.variation, rows.key, rows.time, failed=failed, cancelled=cancelled)
-        return SlidingUnits.of_readings(self.metric, rows.at(last == np.arange(len(rows))).by_unit())
+        return attempts.failure_rates(seen, since)
 
     def units_sql(self, signal: Signal) -> str:
-        return _FAILED.format(
-            has_failed="failed OR cancelled" if self.rule.cancelled else "failed", span=during(signal)
-        )
+        return attempts.failure_rates_sql(during(signal), with_cancelled=self.rule.cancelled)
 
     def finding(self, signal: Signal) -> str:
         requests = f"{percent(signal.evidence.numbers['share'])} of the requests of {self.name_units(signal)}"
@@ -162,10 +73,34 @@ class Failures(RequestThreshold[FailureRule]):
         return f"{requests} {failed}{self.name_latest_share(signal)}; the threshold is {percent(self.bound)}"
 
 
-def is_set(column: pa.ChunkedArray) -> Booleans:
-    """Return a column of booleans, with false for null."""
-    return np.asarray(pc.fill_null(column, fill_value=False))
+class Fallbacks(_RequestThreshold[FallbackRule]):
+    """Compares the share of units that got a fallback with a threshold."""
 
+    kind = "fallbacks"
+    title = "Units that got a fallback"
+    metric = fallbacks.GOT_FALLBACK
+    columns = fallbacks.FALLBACK_COLUMNS
 
-def _has(attempts: Observations, marks: int) -> Booleans:
-    return attempts.label & int(marks) > 0
+    def observe_exposures(self, exposures: pa.Table) -> Observations:
+        return fallbacks.observe_answers(self.contract, exposures)
+
+    def units(self, seen: Observations, since: int) -> SlidingUnits:
+        return fallbacks.fallback_units(seen, since)
+
+    def units_sql(self, signal: Signal) -> str:
+        with_other_models = signal.variation if signal.evidence.numbers.get(_OTHER_MODELS) else None
+        return fallbacks.fallback_units_sql(self.contract, during(signal), with_other_models)
+
+    def count_causes(self, seen: Observations, variation: int, since: int, until: int) -> Numbers:
+        times = seen.time[fallbacks.is_other_model(seen) & (seen.variation == variation)]
+        return {_OTHER_MODELS: int(np.count_nonzero((times >= since) & (times < until)))} if len(times) else {}
+
+    def finding(self, signal: Signal) -> str:
+        units = f"{percent(signal.evidence.numbers['share'])} of {self.name_units(signal)}"
+        return f"{units} got a fallback{self.name_latest_share(signal)}; the threshold is {percent(self.bound)}"
+
+    def summary(self, signal: Signal) -> str:
+        summary = super().summary(signal)
+        if calls := signal.evidence.numbers.get(_OTHER_MODELS):
+            summary += f"; another model answered {calls:,.0f} calls"
+        return summary

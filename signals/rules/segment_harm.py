@@ -5,8 +5,8 @@ units, and for those since the day before alone, as older ones hide new harm. Pu
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
@@ -19,10 +19,9 @@ from contracts.comparison import boundary, tuned_to, units_needed
 from contracts.durations import DAY, HOUR
 from contracts.figures import amount
 from contracts.flag_files import SegmentRule
-from contracts.lookalikes import most_alike
 from contracts.margins import Margin
 from signals.rules.against_control import AgainstControl
-from signals.rules.detector import Scale, TimeRange, Watch, waited
+from signals.rules.detector import Numbers, Scale, TimeRange, Watch, waited
 from signals.signal import Signal
 from signals.statistics.cohorts import NO_MARGIN, Sample
 from signals.statistics.rollbacks import is_abandoned, restarts
@@ -42,9 +41,6 @@ _ALPHA: Final = 0.01
 _DAILY_TESTS: Final = 300
 """A month of days, each with a test of its own. Together they add a tenth to that chance."""
 
-_ENOUGH_UNITS: Final = 1_000
-"""In a sample, among which a segment is missing only if it is rare or misspelt."""
-
 
 class SegmentHarm(AgainstControl[SegmentRule]):
     """Fires for a variation and segment whose metric is worse than in control by more than the rule allows."""
@@ -59,8 +55,8 @@ class SegmentHarm(AgainstControl[SegmentRule]):
     @property
     def wait(self) -> int:
         """How long after its entry a unit is compared, in µs. A value that still grows would depend on its age."""
-        parts = self.metric.parts
-        return max(part.window_us * (part.missing is not None or traits(part.aggregate).grows) for part in parts)
+        growing = [part for part in self.metric.parts if part.missing is not None or traits(part.aggregate).grows]
+        return max((part.window_us for part in growing), default=0)
 
     @property
     def needed(self) -> int:
@@ -86,44 +82,38 @@ class SegmentHarm(AgainstControl[SegmentRule]):
             return kept
         return kept.at(kept.time >= now - _SHORT_HISTORY - self.wait)
 
-    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
-        times = stretch.ends(LOOK)
+    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        times = time_range.ends(LOOK)
         if self.contract.control is None or not len(times):
             return
         timeline = Timeline(self.contract, self.metric, seen.at(self._is_watched(seen)))
         entries_since = lru_cache(maxsize=2)(timeline.first_entries)
         candidates = [name for name in self.contract.variations if name != self.contract.control]
 
-        for place, value in enumerate(self.rule.segments):
-            segment = f"{self.rule.attribute}={value}"
+        for place in range(len(self.rule.segments)):
             traffic = timeline.tested.at(timeline.tested.label == place)
             for name in candidates if len(traffic) else ():
-                test = _Test(self, entries_since, place, self.number_of(name), stretch)
-                begin = max(stretch.after.get(self.scope(name, segment), 0), int(timeline.tested.time.min()))
-                looks = {at: test.look(begin, at) for at in times.tolist()}
-                is_gone = is_abandoned(traffic, test.candidate, times)
-                yield Watch(
-                    detector=self,
-                    variation=name,
-                    since=np.array([look.since for look in looks.values()]),
-                    until=times,
-                    closeness=np.where(is_gone, 0, [look.closeness for look in looks.values()]),
-                    numbers={"units": np.array([look.numbers["units"] for look in looks.values()])},
-                    is_over=partial(test.is_over, traffic, times, is_gone),
-                    segment=segment,
-                    curve=np.array([look.loss for look in looks.values()]),
-                    describe=partial(_numbers_at, looks),
-                )
+                test = _Test(self, entries_since, place, self.number_of(name), time_range)
+                yield self._watch_segment(test, name, traffic, int(timeline.tested.time.min()))
 
-    def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
-        """Yield the segments that no exposure has, if there are many or one has nearly the same name."""
-        exposures = events.filter(pc.equal(events["kind"], "exposure"))
-        known = {*lookup(exposures["attributes"], self.rule.attribute).unique().to_pylist()} - {None}
-        for segment in self.rule.segments:
-            alike = most_alike(segment, known.difference(self.rule.segments))
-            if segment not in known and (alike or units >= _ENOUGH_UNITS):
-                instead = f", but some have {alike}" if alike else ""
-                yield f"{self.name}: no unit has the {self.rule.attribute} {segment}{instead}"
+    def _watch_segment(self, test: "_Test", variation: str, traffic: Observations, first_exposure: int) -> Watch:
+        segment = f"{self.rule.attribute}={self.rule.segments[test.segment]}"
+        begin = max(test.time_range.restarts.get(self.scope(variation, segment), 0), first_exposure)
+        times = test.time_range.ends(LOOK)
+        looks = [test.look(begin, at) for at in times.tolist()]
+        is_gone = is_abandoned(traffic, test.candidate, times)
+        return Watch(
+            detector=self,
+            variation=variation,
+            segment=segment,
+            since=np.array([look.since for look in looks]),
+            until=times,
+            fires=np.array([look.harm >= 1 for look in looks]) & ~is_gone,
+            units=np.array([look.numbers["units"] for look in looks]),
+            curve=np.array([look.loss for look in looks]),
+            describe=lambda number: looks[number].numbers,
+            is_over=partial(test.is_over, traffic, times, is_gone),
+        )
 
     def summary(self, signal: Signal) -> str:
         numbers, whose = signal.evidence.numbers, f"{signal.variation} in {signal.segment}"
@@ -151,10 +141,11 @@ class _Look(NamedTuple):
     """The units of a segment since a time, at one look."""
 
     since: int
-    numbers: Mapping[str, float]
+    numbers: Numbers
     loss: float
     """NaN with too few units."""
-    closeness: float = 0.0
+    harm: float = 0.0
+    """1 or more if the loss is both too large and significant."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +156,7 @@ class _Test:
     entries_since: Callable[[int], Entries]
     segment: int
     candidate: int
-    stretch: TimeRange
+    time_range: TimeRange
 
     def look(self, begin: int, at: int) -> _Look:
         """Test all units since a time, and the recent ones; return what shows harm more clearly."""
@@ -174,22 +165,31 @@ class _Test:
             sample, look = self._measure(since, at)
             excess = look.loss / self.detector.rule.worse_by
             if excess >= 1:
-                look = look._replace(closeness=min(excess, max(self._significance(sample, NO_MARGIN, tests), 0)))
+                look = look._replace(harm=min(excess, max(self._significance(sample, NO_MARGIN, tests), 0)))
             looks.append(look)
-        return max(looks, key=lambda look: look.closeness)
+        return max(looks, key=lambda look: look.harm)
 
     def is_over(self, traffic: Observations, looks: Integers, is_gone: Booleans, signal: Signal) -> Booleans:
         """Return at which looks the variation is rolled back or was restarted, or its harm has clearly fallen."""
         since = max(signal.time, int(looks[0]) - 2 * LOOK)
         restarted = restarts(traffic, self.candidate, since, int(looks[-1]))
-        recovered = next((at for at in looks.tolist() if at > signal.time and self._has_recovered(signal, at)), 0)
-        return is_gone | np.isin(looks, [recovered, *(-(-restarted // LOOK) * LOOK)])
+        is_over = is_gone | np.isin(looks, np.ceil(restarted / LOOK) * LOOK)
+        for number, at in enumerate(looks.tolist()):
+            if at > signal.time and self._has_recovered(signal, at):
+                is_over[number] = True
+                break
+        return is_over
 
     def _has_recovered(self, signal: Signal, at: int) -> bool:
+        """Return whether the units since a signal are within the margin, and clearly better than its own."""
         numbers, allowed = signal.evidence.numbers, self.detector.rule.worse_by
-        harm = replace(NO_MARGIN, amount=max(abs(numbers.get("control", 0) - numbers.get("value", 0)), allowed))
-        measured = (self._measure(since, at) for since in self._scopes(signal.time, at))
-        return any(look.loss < allowed and self._significance(sample, harm, 1) <= -1 for sample, look in measured)
+        signalled_loss = abs(numbers.get("control", 0) - numbers.get("value", 0))
+        margin = Margin(max(signalled_loss, allowed), is_relative=False)
+        for since in self._scopes(signal.time, at):
+            sample, look = self._measure(since, at)
+            if look.loss < allowed and self._significance(sample, margin, 1) <= -1:
+                return True
+        return False
 
     def _scopes(self, begin: int, at: int) -> dict[int, int]:
         """Return the start of each test, and how many such tests share the chance of a mistake."""
@@ -197,7 +197,7 @@ class _Test:
         return {begin: 1, day_before: _DAILY_TESTS} if day_before > begin else {begin: 1}
 
     def _entered_until(self, at: int) -> int:
-        return min(at, self.stretch.known_until) - self.detector.wait
+        return min(at, self.time_range.known_until) - self.detector.wait
 
     def _measure(self, since: int, at: int) -> tuple[Sample, _Look]:
         detector, entries = self.detector, self.entries_since(since)
@@ -206,7 +206,7 @@ class _Test:
         sample = detector.sample(entries, rows[entries.exposures.label[rows] == self.segment], at)
 
         numbers = sample.describe() | {"needed": detector.needed} | waited(at - until)
-        numbers["units"] = min(numbers["units"], numbers.pop("control_units")) * self.stretch.one_in
+        numbers["units"] = min(numbers["units"], numbers.pop("control_units")) * self.time_range.one_in
         loss = detector.loss(numbers) if numbers["units"] >= detector.needed else math.nan
         return sample, _Look(since, numbers, loss)
 
@@ -216,7 +216,3 @@ class _Test:
         alpha = _ALPHA / tests / len(self.detector.rule.segments) / (len(contract.variations) - 1)
         known = sample.where(sample.values.is_known)
         return known.cohorts(margin).significance(boundary(len(known.time), tuned_to(contract), alpha))
-
-
-def _numbers_at(looks: Mapping[int, _Look], _since: int, until: int) -> Mapping[str, float]:
-    return looks[until].numbers

@@ -1,33 +1,28 @@
 """Detects severe issues, which guardrail events report: `{guardrails: [unsafe_answer], confirmed: true}`. Pure."""
 
-from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from contracts.durations import MINUTE
 from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
-from contracts.lookalikes import most_alike
 from contracts.times import format_time
-from signals.rules.detector import Detector, Scale, TimeRange, Watch, published_at
+from signals.rules.detector import Detector, Numbers, Scale, TimeRange, Watch, published_at
 from signals.signal import OffsetRange, Signal
 from signals.statistics.rollbacks import REACH, restarts
-from signals.statistics.windows import STEP, counted
+from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
 from sinks.query.sql_text import literal
-from sinks.unit_values.observations import Floats, Observations, together
+from sinks.unit_values.observations import EVERY_SAMPLE, Floats, Observations, together
+from sinks.unit_values.observing import observe_rows, of_kind
 
-_READ: Final = [
-    *("flag_key", "event_time", "record_time", "variation", "topic", "offset"),
-    *("guardrail", "severity", "confirmed", "values"),
-]
+_COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
+_READ: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
 
 _YES: Final = 0.5
 """The least score of a guardrail that reports an issue."""
@@ -63,51 +58,59 @@ class SevereIssue(Detector[GuardrailRule]):
 
     kind = "severe_issue"
     reach = QUIET + REACH
+    columns = _COLUMNS
 
     def is_reported(self, events: pa.Table) -> Booleans:
         """Return which events report an issue of the rule: neither information, nor a value that stands for no.
 
         A value is a boolean, a count, or a score, of which less than a half says no.
         """
-        found = Coded.of(events["guardrail"]).where(self.rule.guardrails.__contains__)
-        found &= Coded.of(events["severity"]).where(lambda severity: severity != "info")
+        is_issue = Coded.of(events["guardrail"]).where(self.rule.guardrails.__contains__)
+        is_issue &= Coded.of(events["severity"]).where(lambda severity: severity != "info")
         if self.rule.confirmed:
-            found &= events["confirmed"].fill_null(False).to_numpy()  # noqa: FBT003
+            is_issue &= events["confirmed"].fill_null(fill_value=False).to_numpy()
+
         _, values, row = entries(events["values"])
-        is_wrong = np.zeros(len(events), bool)
-        is_wrong[row[np.abs(values.to_numpy()) >= _YES]] = True
-        return found & is_wrong
+        says_yes = np.zeros(len(events), bool)
+        says_yes[row[np.abs(values.to_numpy()) >= _YES]] = True
+        return is_issue & says_yes
 
     def observe(self, events: pa.Table) -> Observations:
-        """Return the reports with the value 1, and the exposures, which show a restart, with the value 0."""
-        reports = events.filter(pa.array(self.is_reported(events)))
-        reported = self.as_observations(reports, time=published_at(reports))  # people may confirm an issue days later
-        reported = replace(reported, unit=np.zeros_like(reported.unit))  # so that every sample of units has them
-        exposures = events.filter(pc.equal(events["kind"], "exposure"))
-        return together([reported, self.as_observations(exposures, np.zeros(len(exposures)))])
+        """Return the reports, and the exposures, which show a restart."""
+        rows = events.filter(pa.array(self.is_reported(events)))
+        reports = observe_rows(self.contract, rows)
+        reports.time = published_at(rows)  # people may confirm an issue days later
+        reports.unit[:] = EVERY_SAMPLE
+        reports.value[:] = 1
+        seen = together([reports, observe_rows(self.contract, of_kind(events, "exposure"))])
+        return seen.at(seen.variation >= 0)
 
-    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
-        windows = stretch.ends()
-        names = sorted(self.contract.variations)
-        reported = seen.at(seen.value > 0)
-        reports = counted(reported, reported.time + STEP, len(names), windows)
-        lately = counted(reported, reported.time + QUIET, len(names), windows)
-        for place, name in enumerate(names):
-            is_over = partial(_is_over, seen, place, lately[place], windows)
-            yield Watch(self, name, windows - STEP, windows, reports[place], {"events": reports[place]}, is_over)
+    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        windows, names = time_range.ends(), sorted(self.contract.variations)
+        reports = seen.at(~seen.is_exposure)
+        new = count_by_window(reports, reports.time + STEP, len(names), windows)
+        recent = count_by_window(reports, reports.time + QUIET, len(names), windows)
 
-    def misfits(self, events: pa.Table, units: int) -> Iterator[str]:  # noqa: ARG002
-        """Yield the guardrails that no event has, if one has nearly the same name."""
-        reported = Counter(events["guardrail"].drop_null().to_pylist())
-        others = {name for rule in self.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
-        for guardrail in self.rule.guardrails:
-            if guardrail not in reported and (alike := most_alike(guardrail, reported.keys() - others)):
-                yield f"{self.name}: none is named {guardrail}, but {reported[alike]:,} are named {alike}"
+        def describe(variation: int, window: int) -> Numbers:
+            return {"events": new[variation, window]}
+
+        for variation, name in enumerate(names):
+            yield Watch(
+                detector=self,
+                variation=name,
+                since=windows - STEP,
+                until=windows,
+                fires=new[variation] > 0,
+                units=np.zeros(len(windows)),  # the rule needs none
+                curve=new[variation],
+                describe=partial(describe, variation),
+                is_over=partial(_is_over, seen, variation, recent[variation], windows),
+            )
 
     def summary(self, signal: Signal) -> str:
-        return self._said(signal.variation, " or ".join(self.rule.guardrails))
+        return self._name_issue(signal.variation, " or ".join(self.rule.guardrails))
 
-    def _said(self, variation: str | None, issue: str) -> str:
+    def _name_issue(self, variation: str | None, issue: str) -> str:
         return f"{variation} had a {'confirmed ' * self.rule.confirmed}{issue}"
 
     def scale(self) -> Scale:
@@ -129,47 +132,50 @@ class SevereIssue(Detector[GuardrailRule]):
         """Return a query for the first reports with their traces, each with the number of all, and of their units."""
         return _INCIDENTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
 
-    def reported(self, report: pa.Table, partition: int) -> Signal:
+    def signal_reports(self, events: pa.Table, partition: int) -> Iterator[Signal]:
+        """Yield a signal for the first and the last report of each variation, among the events of any flags."""
+        is_own = Coded.of(events["flag_key"]).where(self.contract.flag_key.__eq__)
+        reports = events.filter(pa.array(is_own & self.is_reported(events)))
+        published = published_at(reports)
+        variations = Coded.of(reports["variation"]).codes
+        for variation in dict.fromkeys(variations.tolist()):
+            rows = np.flatnonzero(variations == variation)
+            first, last = rows[published[rows].argmin()], rows[published[rows].argmax()]
+            for row in dict.fromkeys([first, last]):
+                yield self._signal_report(reports.slice(row, 1), partition)
+
+    def _signal_report(self, report: pa.Table, partition: int) -> Signal:
         """Return the signal of a single report, the row of a table."""
         [row] = report.select(["variation", "guardrail", "topic", "offset"]).to_pylist()
         happened = int(times(report["event_time"])[0]) // _MILLISECOND * _MILLISECOND
         at = (int(published_at(report)[0]) // _MILLISECOND + 1) * _MILLISECOND
         signal = self.signal(row["variation"], happened, at, {"events": 1})
         place = OffsetRange(topic=row["topic"], partition=partition, first=row["offset"], last=row["offset"])
-        evidence = signal.evidence.model_copy(update={"until": happened + _MILLISECOND, "offsets": (place,)})
-        summary = self._said(row["variation"], row["guardrail"])
-        return signal.model_copy(update={"summary": summary, "evidence": evidence})
+        signal = signal.with_evidence(until=happened + _MILLISECOND, offsets=(place,))
+        return signal.model_copy(update={"summary": self._name_issue(row["variation"], row["guardrail"])})
 
 
 def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch], partition: int) -> Iterator[Signal]:
-    """Yield a signal for the first and the last report that a rule is about, in each variation.
+    """Yield the signals in the events that a worker has just read, so that they come within a second.
 
-    Workers look for them in the events that they read, so that a signal comes within a second. Its time is when the
-    issue was reported, as people may confirm it days later; its evidence is when that happened.
+    A signal's time is when the issue was reported; its evidence is when that happened.
     """
-    guardrails = [batch.select(_READ) for batch in events if batch["kind"][0].as_py() == "guardrail"]
-    if not guardrails:
+    batches = [batch.select(_READ) for batch in events if batch["kind"][0].as_py() == "guardrail"]
+    if not batches:
         return
-    reports = pa.Table.from_batches(guardrails).unify_dictionaries()
-    flag = Coded.of(reports["flag_key"])
+    guardrails = pa.Table.from_batches(batches).unify_dictionaries()
     for contract in contracts:
         for name, rule in contract.rollback_rules.items():
             if isinstance(rule, GuardrailRule):
-                detector = SevereIssue(contract, name, rule)
-                found = reports.filter(pa.array(flag.where(contract.flag_key.__eq__) & detector.is_reported(reports)))
-                at, variation = published_at(found), np.array(found["variation"].to_pylist(), object)
-                for each in dict.fromkeys(variation.tolist()):
-                    rows = np.flatnonzero(variation == each)
-                    for row in dict.fromkeys([int(rows[at[rows].argmin()]), int(rows[at[rows].argmax()])]):
-                        yield detector.reported(found.slice(row, 1), partition)
+                yield from SevereIssue(contract, name, rule).signal_reports(guardrails, partition)
 
 
-def _is_over(seen: Observations, variation: int, lately: Floats, windows: Integers, signal: Signal) -> Booleans:
+def _is_over(seen: Observations, variation: int, recent: Floats, windows: Integers, signal: Signal) -> Booleans:
     """Return in which windows the reports have been quiet for long enough, or the variation was restarted.
 
     A rollback alone does not end the signal, since reviewers keep confirming earlier answers.
     """
-    is_quiet = (lately == 0) & (windows > signal.time + QUIET)
+    is_quiet: Booleans = (recent == 0) & (windows > signal.time + QUIET)
     since = max(signal.time, int(windows[0]) - QUIET)
-    restarted = restarts(seen.at(seen.value == 0), variation, since, int(windows[-1]))
-    return is_quiet | np.isin(windows, restarted)  # type: ignore[no-any-return]
+    restarted = restarts(seen.at(seen.is_exposure), variation, since, int(windows[-1]))
+    return is_quiet | np.isin(windows, restarted)

@@ -6,36 +6,25 @@ healthy rate near the threshold raises no alarm.
 
 import math
 from abc import abstractmethod
-from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Iterator
 from functools import partial
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 import numpy as np
-import pyarrow as pa
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import MINUTE
 from contracts.figures import amount, duration, percent
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
-from signals.rules.detector import LEAST_UNITS, Detector, TimeRange, Watch, waited
+from signals.rules.detector import Detector, Numbers, TimeRange, Watch, waited
 from signals.signal import Signal
 from signals.statistics.rollbacks import REACH, is_rolled_back
-from signals.statistics.spans import (
-    SLOW_STEP,
-    Look,
-    Rates,
-    judged,
-    mean_spans,
-    mean_terms,
-    share_spans,
-    share_terms,
-    spans,
-)
-from signals.statistics.target import Target, stand_in
-from signals.statistics.windows import STEP, sum_by_window, without_outliers
+from signals.statistics.spans import Means, Shares
+from signals.statistics.target import Target, target_of
+from signals.statistics.threshold_test import WINDOW_SPAN, ThresholdTest, span_lengths
+from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
 from sinks.formats.arrays import Booleans, Integers
-from sinks.unit_values.observations import HASHES, Floats, Observations, hash_rows
+from sinks.unit_values.observations import Floats, Observations
 from sinks.unit_values.readings import UnitValues
 from sinks.unit_values.sliding import SlidingUnits
 
@@ -64,7 +53,7 @@ class Threshold(Detector[_Rule]):
         return getattr(self.rule, "below", None) is None
 
     @property
-    def bound_field(self) -> str:
+    def bound_field(self) -> Literal["above", "below"]:
         return "above" if self.is_upper else "below"
 
     @property
@@ -72,13 +61,13 @@ class Threshold(Detector[_Rule]):
         return float(getattr(self.rule, self.bound_field))
 
     @property
-    def lengths(self) -> list[int]:
+    def lengths(self) -> Integers:
         """Of the spans that the rule tests, in µs."""
-        return spans(self.rule.window)
+        return span_lengths(self.rule.window)
 
     @property
     def reach(self) -> int:
-        return self.lengths[-1] + STEP
+        return int(self.lengths[-1]) + STEP
 
     @property
     def allowed(self) -> float:
@@ -86,62 +75,46 @@ class Threshold(Detector[_Rule]):
         upper = self.bound if self.metric.quantile is None else 1 - self.metric.quantile
         return upper if self.is_upper else 1 - upper
 
-    def watch(self, seen: Observations, stretch: TimeRange) -> Iterator[Watch]:
-        windows, names = stretch.ends(), sorted(self.contract.variations)
+    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        windows = time_range.ends()
         if not len(windows):
             return
-        lengths = self.lengths if any(windows % SLOW_STEP == 0) else self.lengths[:2]
-        units = self.units(seen, int(windows[0]) - max(lengths[-1], REACH))
-        look = Look(windows, lengths, len(names), self.rule.minimum_units / stretch.one_in)
-        rates = self._rates(units, look, np.array([stretch.after.get(self.scope(name), 0) for name in names]))
+        lengths = self.lengths if any(windows % SLOW_STEP == 0) else self.lengths[: WINDOW_SPAN + 1]
+        units = self.units(seen, int(windows[0] - max(lengths[-1], REACH)))
+        test = self._test(units, lengths, time_range)
+        since = windows - lengths[test.reported_span]
 
-        compared = stand_in(self.contract)
-        for place, name in enumerate(names):
-            target = Target(rates, place, names.index(compared)) if compared and compared != name else None
-            numbers = {number: values[place] for number, values in rates.numbers.items()}
-            numbers |= {number: np.full(len(windows), value) for number, value in waited(units.delay).items()}
+        def describe(variation: int, target: Target | None, window: int) -> Numbers:
+            numbers = test.describe(variation, window) | waited(units.delay)
             if target:
-                numbers |= target.numbers()
+                numbers |= target.describe(window)
+            numbers |= self.count_causes(seen, variation, since[variation, window], windows[window])
+            return time_range.scale_up(numbers)
+
+        target_name = target_of(self.contract)
+        for variation, name in enumerate(sorted(self.contract.variations)):
+            target = None if target_name in {None, name} else Target(test, variation, self.number_of(target_name))
             yield Watch(
                 detector=self,
                 variation=name,
-                since=windows - rates.length[place],
+                since=since[variation],
                 until=windows,
-                closeness=rates.closeness[place],
-                numbers=_scaled_up(numbers, stretch.one_in),
-                is_over=partial(_is_over, rates, units, place, target),
+                fires=test.fires[variation],
+                units=test.units[variation] * time_range.one_in,
+                curve=test.rate[variation],
+                describe=partial(describe, variation, target),
+                is_over=partial(_is_over, test, units, variation, target),
             )
 
-    def misfits(self, events: pa.Table, units: int) -> Iterator[str]:
-        """Yield the variations that have too few units, and the control if the rule already fires for it."""
-        seen, rule = without_outliers(self.observe(events)), self.rule
-        if not len(seen) or units < LEAST_UNITS or self.units(seen, 0).delay:  # a sample has few ended windows
-            return
-        begin, end = int(seen.time.min()) // STEP * STEP, (int(seen.time.max()) // STEP + 1) * STEP
-        windows = (end - begin) / rule.window
-        # The whole sample is judged as one window. A unit counts once in each of the rule's windows, as in workers.
-        seen = replace(seen, unit=hash_rows(seen.unit, seen.time // rule.window) % HASHES)
-        until = -(-end // SLOW_STEP) * SLOW_STEP  # then means are judged, too
-        allocation = self.contract.allocation
-        whole = self.with_rule(window=until - begin, minimum_units=1)
-        for watch in whole.watch(seen, TimeRange(until - STEP, until)):
-            count = watch.numbers["units"][0] / max(windows, 1)
-            if not count or (allocation and watch.variation not in allocation):
-                continue
-            if windows >= 1 and count < rule.minimum_units > 1:
-                longer = math.ceil(rule.minimum_units / count * rule.window / HOUR)
-                yield (
-                    f"{self.name} needs {rule.minimum_units:,} units, {watch.variation} has about {count:.0f} in a "
-                    f"window; with window: {longer}h it would have enough"
-                )
-            if watch.variation == self.contract.control and watch.closeness[0] >= 1:
-                yield f"{self.name} already fires for {watch.variation}: {watch.signal(0).summary}"
+    def count_causes(self, seen: Observations, variation: int, since: int, until: int) -> Numbers:  # noqa: ARG002
+        """Return further numbers for the signal of a span of time."""
+        return {}
 
     def summary(self, signal: Signal) -> str:
         if signal.rollback_helps:
             return self.finding(signal)
         target = self.figure(signal.evidence.numbers["target"])
-        return f"{self.finding(signal)}, but {stand_in(self.contract)} has {target}"
+        return f"{self.finding(signal)}, but {target_of(self.contract)} has {target}"
 
     def figure(self, rate: float) -> str:
         """Return a mean or an affected share as people read it: a proportion is always the share of yes."""
@@ -161,20 +134,24 @@ class Threshold(Detector[_Rule]):
         latest = duration(numbers["lately_minutes"] * MINUTE).removeprefix("1 ").removesuffix(f" {span.split()[1]}")
         return f" ({self.figure(numbers['lately'])} in the last {latest})"
 
-    def _rates(self, units: SlidingUnits, look: Look, restarts: Integers) -> Rates:
-        sums = np.stack([self._sum_up(units, look, length, restarts) for length in look.lengths], axis=1)
-        if self.metric.kind == "mean":
-            return judged(mean_spans(np.array(look.lengths), sums), self.bound, look, is_upper=self.is_upper)
-        return judged(share_spans(np.array(look.lengths), sums), self.allowed, look)
+    def _test(self, units: SlidingUnits, lengths: Integers, time_range: TimeRange) -> ThresholdTest:
+        windows = time_range.ends()
+        restarts = np.array([time_range.restarts.get(self.scope(name), 0) for name in sorted(self.contract.variations)])
+        sums = np.stack([self._sum_up(units, windows, length, restarts) for length in lengths.tolist()], axis=1)
 
-    def _sum_up(self, units: SlidingUnits, look: Look, length: int, restarts: Integers) -> Floats:
+        minimum = self.rule.minimum_units / time_range.one_in
+        if self.metric.kind == "mean":
+            return ThresholdTest(Means.of_sums(sums), lengths, windows, self.bound, minimum, self.is_upper)
+        return ThresholdTest(Shares.of_sums(sums), lengths, windows, self.allowed, minimum)
+
+    def _sum_up(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
         """Return the sums of one span's terms, by term, variation and window.
 
         Harm before the restart of a variation has had its signal. Means leave it out. For shares it is harmless, so
         that the rule need not wait for `minimumUnits` again.
         """
-        stays = units.stays(look.windows, length)
-        unit, since, until = stays.firsts.unit, stays.firsts.time, look.windows[stays.begin]
+        stays = units.stays(windows, length)
+        unit, since, until = stays.firsts.unit, stays.firsts.time, windows[stays.begin]
         values = since_restart = units.values(unit, since, until)
 
         restart = restarts[stays.firsts.variation] - units.delay
@@ -183,12 +160,11 @@ class Threshold(Detector[_Rule]):
             since_restart.total[(since < restart) & units.enter_at_exposure] = np.nan
 
         if self.metric.kind == "mean":
-            terms = mean_terms(
-                np.nan_to_num(since_restart.total), since_restart.size * since_restart.is_known, self.bound
-            )
+            size = since_restart.size * since_restart.is_known
+            terms = Means.terms(np.nan_to_num(since_restart.total), size, self.bound)
         else:
-            terms = share_terms(self._count_affected(since_restart), values.size * values.is_known)
-        return np.array([sum_by_window(stays, term, look.variations, len(look.windows)) for term in terms])
+            terms = Shares.terms(self._count_affected(since_restart), values.size * values.is_known)
+        return np.array([sum_by_window(stays, term, len(restarts), len(windows)) for term in terms])
 
     def _count_affected(self, values: UnitValues) -> Floats:
         if self.metric.kind == "quantile":
@@ -203,18 +179,13 @@ def round_numbers(least: float, most: float) -> list[float]:
     return [number for number in numbers if least <= number <= most]
 
 
-def _scaled_up(numbers: Mapping[str, Floats], one_in: int) -> Mapping[str, Floats]:
-    """Return the numbers of a sample of one unit in so many, as estimates for all units."""
-    if one_in == 1:
-        return numbers
-    counts = {name: numbers[name] * one_in for name in ("units", "affected", "target_units") if name in numbers}
-    return {**numbers, **counts, "one_in": np.full_like(numbers["units"], one_in)}
-
-
-def _is_over(rates: Rates, units: SlidingUnits, variation: int, target: Target | None, signal: Signal) -> Booleans:
+def _is_over(
+    test: ThresholdTest, units: SlidingUnits, variation: int, target: Target | None, signal: Signal
+) -> Booleans:
     """Return in which windows a signal ends. Shared harm ends with the target's, so that a new signal can roll back."""
     # Units that have just entered look healthy until their events come, so a shorter span shows no recovery.
     is_provisional = units.enter_at_exposure and not units.delay
     shortest = signal.time - signal.evidence.since if is_provisional else 0
-    is_over = rates.is_over(variation, signal, shortest) | is_rolled_back(units.arrivals, variation, rates.windows)
+    is_over = test.has_recovered(variation, signal, shortest) | test.is_unused(variation)
+    is_over |= is_rolled_back(units.arrivals, variation, test.windows)
     return is_over | target.has_recovered_alone(signal) if target else is_over

@@ -111,15 +111,16 @@ class Sample:
 
         # A variation with fewer calls per unit has noisier units. The pooled spread hides that if it is small.
         control_size, candidate_size = self._mean_sizes
-        imbalance = (controls * control_size + candidates * candidate_size) / (
-            controls * candidate_size + candidates * control_size
-        )
+        calls = controls * control_size + candidates * candidate_size
+        imbalance = calls / (controls * candidate_size + candidates * control_size)
 
-        firsts = np.flatnonzero(is_first(cohort))
+        excess = (controls * candidate_sum - candidates * control_sum) / units
+        slot = self.time // SHORTEST_COHORT * SHORTEST_COHORT
+        begins = is_first(cohort)
         return Cohorts(
-            since=self.time[firsts] // SHORTEST_COHORT * SHORTEST_COHORT,
-            until=(self.time[np.append(firsts[1:], 0) - 1] // SHORTEST_COHORT + 1) * SHORTEST_COHORT,
-            excess=(controls * candidate_sum - candidates * control_sum) / units - weight * discount * np.sqrt(spread),
+            since=slot[begins],
+            until=slot[np.roll(begins, -1)] + SHORTEST_COHORT,
+            excess=excess - weight * discount * np.sqrt(spread),
             variance=weight * spread * np.maximum(imbalance, 1),
             largest_step=np.maximum(controls * (1 - mean), candidates * mean) / units * (weight > 0),
         )
@@ -199,7 +200,8 @@ class Sample:
         if self._has_sizes:
             totals = self._linearise(totals)
         known = totals[is_known]
-        return np.where(is_known, (totals - known.min()) / max(np.ptp(known), 1e-9 * abs(known[0]), 1e-300), 0)
+        extent = max(np.ptp(known), 1e-9 * abs(known[0]), 1e-300)  # rounding errors are no differences
+        return np.where(is_known, (totals - known.min()) / extent, 0)
 
     def _linearise(self, totals: Floats) -> Floats:
         """Return numbers whose means differ as the variations' ratios of total to size do, as in the delta method.
@@ -247,4 +249,4 @@ def _good_and_bad(badness: Floats) -> tuple[float, float]:
     if not len(badness) or badness.min() == badness.max():
         return 0.0, 0.0
     is_bad = badness > badness.mean()
-    return float((badness * ~is_bad).sum() / (~is_bad).sum()), float((badness * is_bad).sum() / is_bad.sum())
+    return float(badness[~is_bad].mean()), float(badness[is_bad].mean())

@@ -8,10 +8,10 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
-from signals.statistics.windows import NEVER, STEP, counted
+from signals.statistics.windows import STEP, count_by_window
 from sinks.formats.arrays import Booleans, Integers, is_first
 from sinks.population.silences import has_stopped
-from sinks.unit_values.observations import Floats, Observations
+from sinks.unit_values.observations import NEVER, Floats, Observations
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 """The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""
@@ -92,4 +92,4 @@ def _count_units(seen: Observations, variation: int, length: int, windows: Integ
     """Return the distinct units by variation, including this one, and by window."""
     variations = int(seen.variation.max(initial=variation)) + 1
     next_event = np.roll(np.where(is_first(seen.unit, seen.variation), NEVER, seen.time), -1)
-    return counted(seen, np.minimum(seen.time + length, next_event), variations, windows)
+    return count_by_window(seen, np.minimum(seen.time + length, next_event), variations, windows)

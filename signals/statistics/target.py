@@ -10,18 +10,18 @@ import numpy as np
 
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Signal
-from signals.statistics.spans import Rates
+from signals.statistics.threshold_test import ThresholdTest
 from sinks.formats.arrays import Booleans
 from sinks.unit_values.observations import Floats
 
 _CLEARLY: Final = 3.5
 """The z-score from which a target is healthier although it breaks the threshold too."""
 
-_AT_LAST: Final = 4.5
+_CLEARLY_IN_ANY_WINDOW: Final = 4.5
 """The same while a signal is open, since that is tested again and again."""
 
 
-def stand_in(contract: Contract) -> str | None:
+def target_of(contract: Contract) -> str | None:
     """Return the variation whose traffic shows how healthy a rollback's target is.
 
     That is the target; or control, if it runs the same model and the target has no share of its own.
@@ -39,40 +39,26 @@ def stand_in(contract: Contract) -> str | None:
 class Target:
     """A variation beside the target, given by their numbers."""
 
-    rates: Rates
+    test: ThresholdTest
     variation: int
     target: int
 
-    def numbers(self) -> dict[str, Floats]:
-        """Return the target's figures in each window, for the span that shows the harm; NaN if it has no units."""
-        rates, spans = self.rates, self.rates.spans
-        telling = rates.telling[self.variation], np.arange(len(rates.windows))
-        units = spans.units[:, self.target][telling]
-        rate = spans.rate[:, self.target][telling]
-
-        is_within = rate <= rates.bound if rates.is_upper else rate >= rates.bound
-        is_healthier = is_within | (self._lead()[telling] >= _CLEARLY)
-        numbers = {"target_units": units, "target": rate, TARGET_IS_HEALTHIER: is_healthier}
-        return {name: np.where(units > 0, values, np.nan) for name, values in numbers.items()}
+    def describe(self, window: int) -> dict[str, float]:
+        """Return the target's numbers in the span that shows the harm, if it has units."""
+        span = self.test.clearest_span[self.variation, window]
+        units = self.test.spans.units[span, self.target, window]
+        rate = self.test.spans.observed[span, self.target, window]
+        is_healthier = not self.test.is_beyond(rate) or self._lead()[span, window] >= _CLEARLY
+        return {"target_units": units, "target": rate, TARGET_IS_HEALTHIER: float(is_healthier)} if units else {}
 
     def has_recovered_alone(self, signal: Signal) -> Booleans:
         """Return in which windows the target has become healthier since a signal that it shared."""
-        rates = self.rates
-        is_since = rates.windows - rates.spans.lengths[:, np.newaxis] >= signal.time
-        is_healthier = is_since & rates.is_judged[:, 0] & (self._lead() >= _AT_LAST)
+        is_healthier = self.test.is_after(signal) & self.test.is_tested & (self._lead() >= _CLEARLY_IN_ANY_WINDOW)
         return np.logical_and(is_healthier.any(axis=0), not signal.rollback_helps)
 
     def _lead(self) -> Floats:
         """Return the z-score by which the target is better, by span and window."""
-        spans, both = self.rates.spans, [self.variation, self.target]
-        units = spans.trials[:, both]
-        if spans.mean is None or spans.noise is None:
-            pooled = spans.hits[:, both].sum(axis=1) / np.maximum(units.sum(axis=1), 1)
-            rate = spans.hits / np.maximum(spans.trials, 1)
-            variance = pooled * (1 - pooled) * (1 / np.maximum(units, 1)).sum(axis=1)
-        else:
-            rate = spans.mean
-            variance = spans.noise[:, both].sum(axis=1)
-
-        lead = (rate[:, self.variation] - rate[:, self.target]) / np.sqrt(np.maximum(variance, 1e-300))
-        return np.where(units.all(axis=1), lead if self.rates.is_upper else -lead, 0)
+        difference, variance = self.test.spans.difference(self.variation, self.target)
+        lead = difference / np.sqrt(np.maximum(variance, 1e-300))
+        both_have_units = self.test.spans.units[:, [self.variation, self.target]].all(axis=1)
+        return np.where(both_have_units, lead if self.test.is_upper else -lead, 0)

@@ -13,7 +13,6 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import Metric, unit_kind
-from sinks.population.aftermaths import Aftermaths
 from sinks.population.call_counts import describe_calls
 from sinks.population.history import History
 from sinks.population.progress import Meter, Progress, no_progress
@@ -25,6 +24,7 @@ from sinks.query.metrics import Column, EventName, Source, sources_of
 from sinks.query.session import with_threads
 from sinks.query.templates import render
 from sinks.query.together import together
+from sinks.unit_values.aftermaths import Aftermaths
 from sinks.unit_values.entering import AT_ENTRY, Entering, count_members
 from sinks.unit_values.measuring import measure
 from sinks.unit_values.pairs import number_units
@@ -121,8 +121,9 @@ class EntryReader:
             without_copies(all_calls, ["time", "variation"], window),
             without_copies(all_readings, ["arrival", "checksum"], window),
         )
-        aftermaths = Aftermaths.of(calls)
-        calls, readings = calls.without(calls["is_offline"]), readings.without(aftermaths.contain(readings))
+        aftermaths = Aftermaths.of(calls.unit, calls["time"], calls["is_offline"])
+        calls = calls.without(calls["is_offline"])
+        readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
 
         entering = Entering.among(calls)
         columns = describe_calls(entering, self._windows, self._routes_and_windows)

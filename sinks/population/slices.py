@@ -11,11 +11,10 @@ from tempfile import TemporaryFile
 from typing import Final
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from sinks.formats.arrays import Integers
+from sinks.unit_values.duplicates import find_duplicates
 
 CALLS_PER_SLICE: Final = 200_000
 """Larger slices leave the processor's cache. Smaller ones save no time."""
@@ -49,23 +48,14 @@ def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
 
 
 def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
-    """Return each event once: of rows with the same `copy`, the first in the order of these columns.
-
-    A row that is `within` µs or more apart from the one before is another event, as it is for the join.
-    """
-    copies = rows["copy"].to_numpy()
-    suspects = _find_suspects(copies)
-    keys = [rows[name].take(suspects).to_numpy() for name in ("copy", *order)]
-    suspects = suspects[np.lexsort(keys[::-1])]
-
-    times = rows["time"].take(suspects).to_numpy()
-    is_copy = (np.diff(copies[suspects]) == 0) & (np.abs(np.diff(times)) < within)
-    if not is_copy.any():
-        return rows
-
-    is_kept = np.ones(len(rows), bool)
-    is_kept[suspects[1:][is_copy]] = False
-    return rows.filter(pa.array(is_kept))
+    """Return each event once: of rows with the same `copy`, the first in the order of these columns."""
+    is_duplicate = find_duplicates(
+        rows["copy"].to_numpy(),
+        rows["time"].to_numpy(),
+        lambda suspects: [rows[name].take(suspects).to_numpy() for name in order],
+        within,
+    )
+    return rows.filter(pa.array(~is_duplicate)) if is_duplicate.any() else rows
 
 
 def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
@@ -75,13 +65,3 @@ def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
     ordered = pc.take(batch, order, boundscheck=False)
     starts = np.searchsorted(numbers, np.arange(count, dtype=numbers.dtype), sorter=order)
     return [ordered[start:end] for start, end in pairwise([*starts, len(batch)])]
-
-
-def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
-    """Return the rows whose hash may be another row's too. This takes a sixth of the time of sorting."""
-    suspects = np.arange(len(hashes))
-    for shift in (0, 20, 40):  # each round keeps those that share other bits too
-        slots = (hashes >> shift).view(np.int64) & (1 << (2 * len(hashes)).bit_length()) - 1
-        shared = np.flatnonzero((np.bincount(slots) > 1).take(slots))
-        suspects, hashes = suspects.take(shared), hashes.take(shared)
-    return suspects

@@ -41,6 +41,10 @@ class Column:
         return traits(self.metric.aggregate).reads_values
 
     @property
+    def counts_events(self) -> bool:
+        return traits(self.metric.aggregate).counts_events
+
+    @property
     def unreadable_mark(self) -> str | None:
         """The value by which an outcome says that `missing` must not stand in for the metric's field."""
         metric = self.metric

@@ -17,7 +17,7 @@ age BETWEEN {{ column.metric.least_age }} AND {{ column.metric.window_us - 1 }}
 {% macro reading(column, value) -%}
 {% if column.metric.field is none %}
 1::DOUBLE
-{%- elif column.metric.aggregate == "count" %}
+{%- elif column.counts_events %}
 if({{ value }} IS NULL, 'NaN', 1::DOUBLE)
 {%- else %}
 coalesce({{ value }}, 'NaN')

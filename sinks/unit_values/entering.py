@@ -19,6 +19,13 @@ AT_ENTRY: Final = re.compile(r"unit|variation|partition|segment_bits|attribute_\
 """The columns that an entry takes from its call."""
 
 
+def first_calls(
+    groups: Integers, time: Integers, variation: npt.NDArray[np.integer], key: npt.NDArray[np.integer]
+) -> Integers:
+    """Return the row of each group's first call, in order of groups. The order of arrival never decides."""
+    return first_rows(groups, int(groups.max(initial=-1)) + 1, time, variation, key)
+
+
 @dataclass(frozen=True)
 class Entering:
     """The calls at which units enter, in order of unit."""
@@ -31,11 +38,11 @@ class Entering:
     @classmethod
     def among(cls, calls: Events) -> Self:
         """Find them, given all calls of their units, each call once."""
-        # Only a unit's first call in each combination of scopes may enter any. Its arrival plays no part.
+        # Only a unit's first call in each combination of scopes may enter any.
         occurs = np.bincount(calls["scopes"]) > 0
         combinations = int(occurs.sum())
         groups = calls.unit * combinations + (np.cumsum(occurs) - 1).take(calls["scopes"])
-        firsts = first_rows(groups, calls.unit_count * combinations, calls["time"], calls["variation"], calls["copy"])
+        firsts = first_calls(groups, calls["time"], calls["variation"], calls["copy"])
 
         unit, time, scopes = calls.unit[firsts], calls["time"][firsts], calls["scopes"][firsts]
         entered = np.zeros_like(scopes)

@@ -11,6 +11,9 @@ from sinks.formats.arrays import Booleans, Integers
 
 Floats = npt.NDArray[np.float64]
 
+NEVER: Final = 2**62
+"""A time or a length of time, in µs."""
+
 HASHES: Final = 2**31
 """Of units."""
 

@@ -8,6 +8,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.aggregates import traits
+from contracts.columns import Kind
 from contracts.conditions import OF_GUARDRAILS
 from contracts.flags import Contract, Metric, Ratio
 from contracts.placement import unit_hashes
@@ -33,13 +35,14 @@ from sinks.unit_values.observations import (
 RANDOMISED: Final = frozenset({"canary", "ab", "decision"})
 """The states in which units get their variation at random."""
 
+BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
+
 _GENERATION_SHIFT: Final = 48  # more bits than any offset has
 
 
 def columns_of(metric: Metric | Ratio) -> set[str]:
-    """Return the columns that a metric needs of events with a flag."""
-    columns = {"kind", "event", "event_time", "unit_id", "variation", "segments", "assignment_unit"}
-    columns |= {"values", "event_id", "checksum"}
+    """Return the columns that a metric needs of events with a flag, beside `BASIC_COLUMNS`."""
+    columns = {"event", "segments", "assignment_unit", "values", "event_id", "checksum"}
     for part in metric.parts:
         if part.where or part.unit:
             columns.add("attributes")
@@ -48,6 +51,13 @@ def columns_of(metric: Metric | Ratio) -> set[str]:
         if part.table:
             columns.add("trace_id")
     return columns
+
+
+def of_kind(events: pa.Table, kind: Kind) -> pa.Table:
+    is_of_kind = Coded.of(events["kind"]).where(kind.__eq__)
+    if not is_of_kind.any():
+        return events.slice(0, 0)
+    return events if is_of_kind.all() else events.filter(pa.array(is_of_kind))
 
 
 def observe_rows(contract: Contract, events: pa.Table) -> Observations:
@@ -62,68 +72,21 @@ def observe_rows(contract: Contract, events: pa.Table) -> Observations:
     return Observations(times(events["event_time"]), _as_units(hashes), variation, np.full(len(events), EXPOSED))
 
 
-def observe_exposures(
+def observe_metric(
     contract: Contract,
     metric: Metric | Ratio,
     events: pa.Table,
     segment_of: Callable[[pa.Table], Integers | int] = lambda _: 0,
 ) -> Observations:
-    """Return the exposures among a flag's events. Those that take part in the test have their segment as label."""
-    is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
-    if not is_exposure.any():
-        return together([])
-
-    rows = observe_rows(contract, events)
-    is_exposure &= rows.variation >= 0
-    if metric.unit:
-        owners = lookup(events["attributes"], metric.unit)
-        is_exposure &= np.asarray(owners.is_valid())
-        rows.unit = _as_units(hash_texts(owners))
-    if any(part.table and part.table.traces_of for part in metric.parts):
-        rows.key = hash_texts(events["trace_id"])
-
-    state = states_at(contract, rows.time)
-    rows.label[:] = segment_of(events)
-    rows.label[~state.where(RANDOMISED.__contains__)] = UNTESTED
-    rows.label[Coded.of(events["assignment_unit"]).where(lambda name: is_other_unit(contract, name))] = UNTESTED
-    rows.label[is_excluded(contract, events)] = EXCLUDED
-    rows.label[state.where(lambda name: name == "offline")] = OFFLINE
-    return rows.at(is_exposure)
-
-
-def observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Table) -> Observations:
-    """Return what a metric reads among a flag's events, or among rows of `unit_events`."""
-    has_flag = "variation" in events.column_names
-    parts = []
-    for number, part in enumerate(metric.parts):
-        if part.table or (part.unit and has_flag):
-            continue
-        name = Coded.of(events["guardrail" if part.reads == "guardrail" else "event"])
-        is_read = Coded.of(events["kind"]).where(part.reads.__eq__) & name.where(
-            lambda name, part=part: name == part.event
-        )
-        if not is_read.any():
-            continue
-        read = events if is_read.all() else events.filter(pa.array(is_read))
-
-        rows = replace(observe_rows(contract, read), value=_read_values(part, read), key=duplicate_keys(read))
-        rows.label[:] = number
-        rows.key = hash_rows(rows.unit, rows.key + has_flag)
-        rows.version = _integers(lookup(read["values"], VERSION))
-        if has_flag:
-            rows.rank = _integers(read["checksum"])
-            rows = rows.at(rows.variation >= 0)
-        else:
-            rows.rank = _integers(read["generation"]) << _GENERATION_SHIFT | _integers(read["offset"])
-            rows = _as_versions(rows, read) if rows.version.any() else rows
-        parts.append(rows)
-    return together(parts)
+    """Return the exposures and the metric's readings among a flag's events, or among rows of `unit_events`."""
+    exposures = _observe_exposures(contract, metric, events, segment_of)
+    return together([exposures, _observe_readings(contract, metric, events)])
 
 
 def observe_table(part: Metric, rows: pa.RecordBatch, exposures: Observations) -> Observations:
     """Return rows of a metric's table. One that names a trace gets the unit and time of its first exposure."""
     values = rows["value"].fill_null(IGNORED).to_numpy()
-    if part.field and part.aggregate == "count":
+    if part.field and traits(part.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     hashes = hash_texts(rows["unit_id"])
     if part.table is None or part.table.traces_of is None:
@@ -170,6 +133,58 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
     return np.where(array.is_valid(), hashes, 0)
 
 
+def _observe_exposures(
+    contract: Contract, metric: Metric | Ratio, events: pa.Table, segment_of: Callable[[pa.Table], Integers | int]
+) -> Observations:
+    """Return the exposures among a flag's events. Those that take part in the test have their segment as label."""
+    is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
+    if not is_exposure.any():
+        return together([])
+
+    rows = observe_rows(contract, events)
+    is_exposure &= rows.variation >= 0
+    if metric.unit:
+        owners = lookup(events["attributes"], metric.unit)
+        is_exposure &= np.asarray(owners.is_valid())
+        rows.unit = _as_units(hash_texts(owners))
+    if any(part.table and part.table.traces_of for part in metric.parts):
+        rows.key = hash_texts(events["trace_id"])
+
+    state = states_at(contract, rows.time)
+    rows.label[:] = segment_of(events)
+    rows.label[~state.where(RANDOMISED.__contains__)] = UNTESTED
+    rows.label[Coded.of(events["assignment_unit"]).where(lambda name: is_other_unit(contract, name))] = UNTESTED
+    rows.label[is_excluded(contract, events)] = EXCLUDED
+    rows.label[state.where(lambda name: name == "offline")] = OFFLINE
+    return rows.at(is_exposure)
+
+
+def _observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Table) -> Observations:
+    has_flag = "variation" in events.column_names
+    parts = []
+    for number, part in enumerate(metric.parts):
+        if part.table or (part.unit and has_flag):
+            continue
+        name = Coded.of(events["guardrail" if part.reads == "guardrail" else "event"])
+        is_read = Coded.of(events["kind"]).where(part.reads.__eq__) & name.where({part.event}.__contains__)
+        if not is_read.any():
+            continue
+        read = events if is_read.all() else events.filter(pa.array(is_read))
+
+        rows = replace(observe_rows(contract, read), value=_read_values(part, read), key=duplicate_keys(read))
+        rows.label[:] = number
+        rows.key = hash_rows(rows.unit, rows.key + has_flag)
+        rows.version = _integers(lookup(read["values"], VERSION))
+        if has_flag:
+            rows.rank = _integers(read["checksum"])
+            rows = rows.at(rows.variation >= 0)
+        else:
+            rows.rank = _integers(read["generation"]) << _GENERATION_SHIFT | _integers(read["offset"])
+            rows = _as_versions(rows, read) if rows.version.any() else rows
+        parts.append(rows)
+    return together(parts)
+
+
 def _as_versions(rows: Observations, events: pa.Table) -> Observations:
     """Return events without a flag such that the latest version of each ranks first, and no deletion counts."""
     sequence = lookup(events["values"], SEQUENCE)
@@ -193,7 +208,7 @@ def _read_values(metric: Metric, events: pa.Table) -> Floats:
     if metric.field is not None:
         values = lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
 
-    if metric.aggregate == "count":
+    if traits(metric.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     if metric.field is not None and metric.missing is not None:
         values = np.where(lookup(events["values"], UNREADABLE + metric.field).is_valid(), UNREADABLE_VALUE, values)

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.traffic import ALWAYS
+from sinks.unit_values.observations import NEVER
 
 
 class Events:
@@ -62,7 +62,7 @@ class Pairs:
         place = np.arange(len(unit)) - first_entry[unit]  # among the entries of its unit
 
         def pairs_at(number: int) -> tuple[Integers, Integers, Integers]:
-            since = np.full(events.unit_count, ALWAYS.until)
+            since = np.full(events.unit_count, NEVER)
             since[unit[place == number]] = entered_at[place == number]
             age = events["time"] - since.take(events.unit)
             event = np.flatnonzero((age >= ages.start) & (age < ages.stop))

@@ -11,7 +11,16 @@ import numpy.typing as npt
 from contracts.flags import Metric, Ratio
 from sinks.formats.arrays import Booleans, Integers, is_first, is_shared
 from sinks.unit_values.aggregating import aggregate_ranges, as_counted
-from sinks.unit_values.observations import ANY_VARIATION, IGNORED, UNREADABLE_VALUE, Floats, Observations, hash_rows
+from sinks.unit_values.duplicates import find_duplicates
+from sinks.unit_values.observations import (
+    ANY_VARIATION,
+    IGNORED,
+    NEVER,
+    UNREADABLE_VALUE,
+    Floats,
+    Observations,
+    hash_rows,
+)
 
 _BY_UNIT: Final = ("total", "size", "start", "latest")
 
@@ -93,9 +102,8 @@ class Readings:
     def of(cls, metric: Metric, rows: Observations) -> Self:
         """Set the rows apart whose value could not be read."""
         is_unreadable = rows.value == UNREADABLE_VALUE
-        return cls(
-            metric, rows.at(~is_unreadable), cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
-        )
+        unreadable = cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
+        return cls(metric, rows.at(~is_unreadable), unreadable)
 
     def find(self, unit: Integers, time: Integers | int) -> Integers:
         """Return the row of each unit's first reading from a time on."""
@@ -135,21 +143,19 @@ class Readings:
 def each_once(readings: Observations, within: int) -> Observations:
     """Return the readings that count, without duplicates, in order of unit, time and checksum.
 
-    Of the copies of an event, the highest version counts; then the earliest, or without a flag the first by rank. A row
-    that is `within` µs or more apart from the one before is another event, as it is for the join.
+    Of the copies of an event, the highest version counts; then the earliest, or without a flag the first by rank. A
+    version without a flag replaces the others however far apart they are.
     """
-    has_flag = readings.variation != ANY_VARIATION
-    rows = np.flatnonzero(readings.key)
-    rows = rows[np.argsort(readings.key[rows])]
-    rows = rows[is_shared(readings.key[rows])]
-    copies = readings.at(rows)
-    rows = rows[np.lexsort((-rows, copies.rank, copies.time * has_flag[rows], -copies.version, copies.key))]
-    is_near = np.abs(np.diff(readings.time[rows], prepend=0)) < within
-    is_replaced = (np.roll(readings.version[rows], 1) > 0) & ~has_flag[rows]
-    is_copy = ~is_first(readings.key[rows]) & (is_near | is_replaced)
+    has_key = readings.key != 0
+    events = readings.at(has_key)
+    has_flag = events.variation != ANY_VARIATION
 
+    def order(rows: Integers) -> list[Integers]:
+        return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
+
+    reach = np.where((events.version > 0) & ~has_flag, NEVER, within)
     counts = readings.value != IGNORED
-    counts[rows[is_copy]] = False
+    counts[has_key] &= ~find_duplicates(events.key, events.time, order, reach)
     return _break_ties(readings.at(counts).by_unit())
 
 

@@ -12,6 +12,8 @@ from contracts.durations import DAY
 from contracts.flag_files import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, Ratio
 from sinks.formats.arrays import Booleans, Integers, is_first
+from sinks.unit_values.aftermaths import Aftermaths
+from sinks.unit_values.entering import first_calls
 from sinks.unit_values.observations import ANY_VARIATION, HASHES, OFFLINE, Observations
 from sinks.unit_values.observing import states_at
 from sinks.unit_values.readings import Readings, UnitValues, as_places, each_once, follows_within
@@ -59,7 +61,7 @@ class Timeline:
     def first_entries(self, since: int) -> "Entries":
         """Return each unit at its first exposure in the test from a time on."""
         exposures = self.tested.at(self.tested.time >= since)
-        firsts = exposures.at(is_first(exposures.unit))
+        firsts = _first_of_runs(exposures, exposures.unit)
         return Entries(self, firsts, firsts.time + self.metric.window_us)
 
     def repeated_entries(self) -> "Entries":
@@ -70,7 +72,7 @@ class Timeline:
         """
         period, window = period_of(self.metric), self.metric.window_us
         shift = (self.tested.unit / HASHES * period).astype(np.int64)
-        entries = self.tested.at(is_first(self.tested.unit, (self.tested.time + shift) // period))
+        entries = _first_of_runs(self.tested, self.tested.unit, (self.tested.time + shift) // period)
         if may_wait(self.metric) or any(part.after_us for part in self.metric.parts):
             entries = entries.at(~follows_within(entries, window))
 
@@ -111,11 +113,10 @@ class Timeline:
 
     def _is_from_outage(self, readings: Observations) -> Booleans:
         """Return which readings are in the state `offline`, or follow a call in it."""
-        is_from_outage = states_at(self.contract, readings.time).where(lambda state: state == "offline")
-        if (self.exposures.label == OFFLINE).any():
-            rows, exposures = self.last_exposures(readings)
-            is_from_outage[rows[exposures.label == OFFLINE]] = True
-        return is_from_outage
+        exposures = self.exposures
+        aftermaths = Aftermaths.of(exposures.unit, exposures.time, exposures.label == OFFLINE)
+        is_offline = states_at(self.contract, readings.time).where(lambda state: state == "offline")
+        return is_offline | aftermaths.contain(readings.unit, readings.time)
 
 
 class Entries:
@@ -161,6 +162,12 @@ def may_wait(metric: Metric | Ratio) -> bool:
 
 def improves_with_events(metric: Metric, goal: Goal) -> bool:
     return traits(metric.aggregate).reduction.trend == ("rises" if goal == "increase" else "falls")
+
+
+def _first_of_runs(exposures: Observations, *keys: Integers) -> Observations:
+    """Return the first exposure of each run of equal keys."""
+    run = np.cumsum(is_first(*keys)) - 1
+    return exposures.at(first_calls(run, exposures.time, exposures.variation, exposures.label))
 
 
 def _is_bad_without_event(metric: Metric, goal: Goal) -> bool:

@@ -17,11 +17,12 @@ from operations.results.api import open_lake
 from readout.unit.path import path_of
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
-from signals.evaluation.warehouse import add_table_rows
 from signals.rules.detector import WAITED, TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import KINDS, detectors_of
 from sinks.committing.lineage import newest_manifests
 from sinks.views import connect
+from sinks.warehouse.observations import add_table_rows
 from tests.one_meaning import model
 from tests.one_meaning.drawing import END, HOUR, VARIATIONS, Drawn, draw_metrics
 from tests.one_meaning.model import Model
@@ -208,7 +209,7 @@ def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
         if each.fields["severity"] == "severe" and abs(each.fields["v"]) >= 0.5
     }
     severe = drawn.detectors["severe"]
-    signals = severe.episodes(drawn.history.seen["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {})
+    signals = episodes(severe, drawn.history.seen["severe"], TimeRange(START - HOUR * SECOND, drawn.history.until), {})
     first = next((signal for signal in signals if signal.variation == "candidate"), None)
     rows = ask(drawn, severe.query(first)) if first else []
     assert {(each["unit_id"], (each["event_time"] - BEGIN).total_seconds()) for each in rows} == reports

@@ -17,6 +17,7 @@ from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import RecentEvents
 from signals.explanation import explanation
 from signals.rules.detector import TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
@@ -34,7 +35,7 @@ def rng(seed=1):
 
 def signals_of(detector, seen, until):
     return [
-        *{signal.id: signal for signal in detector.episodes(seen, TimeRange(0, until, most_looks=150), {})}.values()
+        *{signal.id: signal for signal in episodes(detector, seen, TimeRange(0, until, most_looks=150), {})}.values()
     ]
 
 
@@ -120,7 +121,7 @@ def test_a_unit_has_the_value_of_its_own_readings_once_they_have_settled():
     detector = detector_of("cost")
     np.testing.assert_equal(values_at(2 * DAY, seen, detector.metric), [3, np.nan])
     [watch] = detector.watch(seen, TimeRange(10 * MINUTE, 20 * MINUTE))
-    assert watch.numbers["units"].tolist() == [0, 1]
+    assert watch.units.tolist() == [0, 1]
 
 
 def values_at(time, seen, metric):

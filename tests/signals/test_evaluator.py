@@ -10,7 +10,7 @@ import pytest
 from contracts.flags import Contract
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import RecentEvents
-from signals.evaluation.windows import Evaluator
+from signals.evaluation.windows import WindowEvaluator
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
@@ -42,9 +42,9 @@ def signals_of(
     lake, rng = Lake(events, flag_key=CONTRACT.flag_key), random.Random(seed)  # noqa: S311
     now = START
 
-    def taken_over() -> Evaluator:
+    def taken_over() -> WindowEvaluator:
         signals = SignalStore(lake.storage)
-        return Evaluator(
+        return WindowEvaluator(
             lake.storage,
             signals,
             topics=lambda: lake.topics(now),
@@ -118,8 +118,8 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
         seen = recent.read([*lake.manifests()], DETECTORS, START)[FALLBACKS]
         one_in = recent.one_in(FALLBACKS)
         found = {each.variation: each for each in FALLBACKS.watch(seen, TimeRange(START, END, one_in=one_in))}
-        numbers = found["candidate"].numbers
-        shares.append((one_in, numbers["units"][-1], numbers["share"][-1]))
+        numbers = found["candidate"].describe(-1)
+        shares.append((one_in, numbers["units"], numbers["share"]))
     (all_, units, share), (some, scaled, estimate) = shares
     assert (all_, some) == (1, 4)
     assert scaled == pytest.approx(units, rel=0.15)
@@ -139,7 +139,7 @@ def test_events_that_a_close_moves_to_another_segment_count_once() -> None:
 
 def test_a_backfill_without_events_has_evaluated_nothing() -> None:
     lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)
-    evaluator = Evaluator(
+    evaluator = WindowEvaluator(
         lake.storage,
         SignalStore(lake.storage),
         topics=lambda: lake.topics(START - MINUTE),
@@ -156,7 +156,7 @@ def test_missing_telemetry_names_a_relay_that_is_behind() -> None:
     lake, now = Lake(traffic(minutes=40, units_a_minute=20), flag_key=contract.flag_key), START + 55 * MINUTE
     for number in range(PARTITIONS):
         lake.checkpoint(number, now)
-    evaluator = Evaluator(
+    evaluator = WindowEvaluator(
         lake.storage,
         SignalStore(lake.storage),
         topics=lambda: lake.topics(now),

@@ -9,6 +9,7 @@ import pytest
 from benchmarks.comparison_alarms import Release, fires, hours_to_signal
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from tests.signals.traffic import START, contract_with, events
 
@@ -45,7 +46,7 @@ def fired(metrics, rules, *published, hour=6):
     """Return the rules that fire at an hour. None may fire for control."""
     table, look = pa.concat_tables(published), TimeRange(START + hour * HOUR - 5 * MINUTE, START + hour * HOUR)
     detectors = detectors_of(contract_with("\n".join(rules), metrics))
-    signals = [signal for each in detectors for signal in each.episodes(each.observe(table), look, {})]
+    signals = [signal for each in detectors for signal in episodes(each, each.observe(table), look, {})]
     assert {signal.variation for signal in signals} <= {"candidate"}
     return [signal.rule for signal in signals]
 

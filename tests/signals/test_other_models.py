@@ -42,7 +42,7 @@ def test_a_silent_fallback_fires_and_the_query_counts_the_same(contract, before,
 
     with duckdb.connect() as connection:
         connection.execute("CREATE SCHEMA source; USE source")
-        connection.from_arrow(exposures).select(f"*, '{contract.flag_key}' AS flag_key").create_view("records")
+        connection.from_arrow(exposures).select(f"* REPLACE ('{contract.flag_key}' AS flag_key)").create_view("records")
         [(_, units, share)] = connection.sql(detectors_of(contract)[0].query(signal)).fetchall()
     assert round(units * share) == signal.evidence.numbers["affected"]
 

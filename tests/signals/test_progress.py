@@ -1,7 +1,7 @@
 """Up to which time all partitions have been read, and which partitions have stopped."""
 
 from contracts.records import TopicOffsets
-from signals.evaluation.windows import Progress
+from signals.evaluation.progress import Progress
 from sinks.committing.manifest import Manifest
 from tests.pipeline.lab import TOPICS, new_partition
 

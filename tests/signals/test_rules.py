@@ -10,6 +10,7 @@ import pytest
 from contracts.flags import Contract
 from contracts.placement import murmur2_partition
 from signals.rules.detector import TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from tests.signals.traffic import MINUTE, START, contract_with, events, traffic
@@ -32,7 +33,7 @@ def raised(found: pa.Table, rules: str = RULES, minutes: int = 60, metrics: str 
 def signals_of(contract: Contract, found: pa.Table, minutes: int) -> list[Signal]:
     """Return the signals of all rules, as they were in the end."""
     stretch = TimeRange(START, START + minutes * MINUTE)
-    changes = [each.episodes(each.observe(found), stretch, {}) for each in detectors_of(contract)]
+    changes = [episodes(each, each.observe(found), stretch, {}) for each in detectors_of(contract)]
     return [*{signal.id: signal for signals in changes for signal in signals}.values()]
 
 

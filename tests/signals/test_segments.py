@@ -9,6 +9,7 @@ import numpy as np
 from contracts.flags import Contract, load_contract
 from signals.backtest import read_history
 from signals.rules.detector import TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.rules.segment_harm import LOOK
 from signals.signal import Scope, Signal
@@ -27,7 +28,7 @@ def signals(lake: Path, contract: Contract, looks: int) -> list[Signal]:
     """Return the signals of the first days, as they were in the end."""
     [detector] = detectors_of(contract)
     seen = read_history(lake, [detector], contract.version, 0, START + looks * LOOK).seen[detector.name]
-    changes = detector.episodes(seen, TimeRange(START, START + (looks - 1) * LOOK), {})
+    changes = episodes(detector, seen, TimeRange(START, START + (looks - 1) * LOOK), {})
     return [*{signal.id: signal for signal in changes}.values()]
 
 
@@ -69,7 +70,7 @@ def harmed_for_a_day() -> Observations:
 
 def test_older_units_hide_neither_new_harm_nor_its_end() -> None:
     [detector] = detectors_of(load_contract(FLAG + RULES, "answers.yaml"))
-    _, signal = detector.episodes(harmed_for_a_day(), TimeRange(START, START + 14 * DAY), {})
+    _, signal = episodes(detector, harmed_for_a_day(), TimeRange(START, START + 14 * DAY), {})
     assert 10 * DAY < signal.time - START < 10.5 * DAY
     assert signal.ended is not None
     assert 11 * DAY < signal.ended - START < 14 * DAY
@@ -80,7 +81,7 @@ def test_one_look_at_a_time_raises_and_ends_a_signal_once() -> None:
     known: dict[Scope, Signal] = {}
     changes = []
     for look in START + np.arange(10 * 24, 14 * 24) * LOOK:
-        for signal in islice(detector.episodes(units, TimeRange(look - LOOK, look), known), 3):
+        for signal in islice(episodes(detector, units, TimeRange(look - LOOK, look), known), 3):
             known[signal.scope] = signal
             changes.append(signal.ended is None)
     assert changes == [True, False]

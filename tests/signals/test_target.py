@@ -5,6 +5,7 @@ import pytest
 
 from contracts.flags import load_contract
 from signals.rules.detector import TimeRange
+from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from tests.signals.traffic import MINUTE, START, contract_with, traffic
 
@@ -13,7 +14,7 @@ FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, min
 
 def signals_of(contract, events):
     [detector] = detectors_of(contract)
-    changes = detector.episodes(detector.observe(events), TimeRange(START, START + 60 * MINUTE), {})
+    changes = episodes(detector, detector.observe(events), TimeRange(START, START + 60 * MINUTE), {})
     return [signal for signal in {each.id: each for each in changes}.values() if signal.variation == "candidate"]
 
 

@@ -9,7 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from contracts.flags import Metric
-from signals.statistics.windows import STEP, sum_by_window, surprise
+from signals.statistics.spans import binomial_surprise
+from signals.statistics.windows import STEP, sum_by_window
 from sinks.unit_values.observations import ANY_VARIATION, Observations
 from sinks.unit_values.readings import each_once
 from sinks.unit_values.sliding import SlidingUnits
@@ -71,7 +72,7 @@ def test_a_window_counts_each_unit_once(seconds: list[tuple[int, int, int, int]]
 )
 def test_the_surprise_is_the_logarithm_of_the_binomial_tail(units: int, affected: int, share: float) -> None:
     tail = sum(comb(units, some) * share**some * (1 - share) ** (units - some) for some in range(affected, units + 1))
-    [found] = surprise(np.array([float(units)]), np.array([float(affected)]), share)
+    [found] = binomial_surprise(np.array([float(units)]), np.array([float(affected)]), share)
     assert found == pytest.approx(-log10(tail), abs=0.02)
     assert found <= -log10(tail) + 1e-9
 

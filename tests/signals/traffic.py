@@ -9,7 +9,6 @@ import pyarrow as pa
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.flags import Contract, load_contract
-from signals.rules.detector import WATCHED
 from tests.contracts.records import EXAMPLE
 
 MINUTE: Final = 60_000_000
@@ -17,7 +16,7 @@ START: Final = 1_780_272_000_000_000
 """Midnight, in µs."""
 
 Numbers = npt.NDArray[np.float64]
-_SCHEMA: Final = pa.schema([utf8(EVENT).field(name).with_nullable(nullable=True) for name in WATCHED])
+_SCHEMA: Final = pa.schema([field.with_nullable(nullable=True) for field in utf8(EVENT)])
 
 
 def contract_with(rules: str, metrics: str = "") -> Contract:

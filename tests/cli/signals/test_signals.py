@@ -80,7 +80,7 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
 def test_a_backtest_finds_silence_that_has_not_ended(tmp_path: Path) -> None:
     lake = written(tmp_path / "lake")
     last = history(lake).until
-    SignalStore(LocalStorage(lake)).judge(last + 30 * MINUTE)
+    SignalStore(LocalStorage(lake)).mark_evaluated(last + 30 * MINUTE)
     past = read_history(lake, DETECTORS, CONTRACT.version, BEGIN, BEGIN + DAY)
     [silence] = [rule for rule in backtest(DETECTORS, past)["rules"] if rule["fired"]]
     assert silence["name"] == "telemetry_missing"

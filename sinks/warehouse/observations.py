@@ -1,10 +1,9 @@
-"""Reads the tables of the warehouse that a rule's metric names."""
+"""Reads the tables of the warehouse that a rollback rule's metric names."""
 
 import numpy as np
 
 from contracts.flags import Metric, Ratio
-from signals.statistics.windows import NEVER
-from sinks.unit_values.observations import Observations, together
+from sinks.unit_values.observations import NEVER, Observations, together
 from sinks.unit_values.observing import observe_table
 
 

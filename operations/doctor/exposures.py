@@ -1,4 +1,4 @@
-"""Applies a flag file as workers do: which units take part, what ran, and whether its rollback rules can work."""
+"""Applies a flag file as workers do: which units take part, and what ran."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -8,18 +8,15 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.flag_files import GuardrailRule
 from contracts.flags import DIMENSIONS, REPORTED, Contract, Route
 from contracts.lookalikes import most_alike
 from contracts.route_settings import step_models
-from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
+from operations.doctor.findings import Detail, Finding, Result, Share
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
-from signals.rules.detector import LEAST_UNITS
-from signals.rules.fallbacks import is_answered, is_familiar
-from signals.rules.kinds import detectors_of
-from signals.rules.requests import is_set
 from sinks.formats.arrays import Coded, times
+from sinks.unit_values.attempts import is_answered, is_set
+from sinks.unit_values.fallbacks import is_familiar
 
 NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
 ENOUGH: Final = 100  # exposures among which an attribute is missing only if it is never there
@@ -107,29 +104,3 @@ def _missing(contract: Contract, exposures: pa.Table) -> Iterator[Detail]:
         if name not in known:
             alike = most_alike(name, known.difference(contract.attributes or ()))
             yield Detail(f"none has {name}{f', but some have {alike}' if alike else ''}")
-
-
-def check_rules(flag: FlagSample) -> Iterator[Result]:
-    """Check whether each rollback rule can fire, and whether it already fires for control."""
-    detectors, units = detectors_of(flag.contract), len(flag.first)
-    details = [Detail(each) for detector in detectors for each in detector.misfits(flag.rows, units)]
-    unseen = [*_unseen_by_rules(flag)]
-    yield from unseen
-    if details:
-        yield Finding("unfit_rules", "rollback rules do not fit its traffic.", details)
-    elif detectors and units >= LEAST_UNITS and not unseen:
-        yield Fine("its rollback rules fit its traffic")
-
-
-def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
-    """Yield the rules whose events all come without a flag; a severe issue must name its variation."""
-    unseen = {
-        event.name for events in flag.topics.without_flag.values() for event in events if event.unit in flag.first
-    }
-    unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
-    for name, rule in flag.contract.rollback_rules.items():
-        watched: set[str] = set()
-        if isinstance(rule, GuardrailRule):
-            watched = set(rule.guardrails)
-        for event in sorted(watched & unseen):
-            yield NotChecked(f"{name}, which does not see {event} as long as that lacks flagKey and variation")

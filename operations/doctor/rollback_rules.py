@@ -1,0 +1,144 @@
+"""Checks whether each rollback rule can fire with a flag's traffic, and whether it already fires for control."""
+
+import math
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+import numpy as np
+
+from contracts.durations import HOUR, MINUTE
+from contracts.figures import duration
+from contracts.flag_files import GuardrailRule
+from contracts.lookalikes import most_alike
+from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result
+from operations.doctor.sample import FlagSample
+from signals.rules.detector import Detector, TimeRange
+from signals.rules.kinds import detectors_of
+from signals.rules.missing_telemetry import MissingTelemetry
+from signals.rules.segment_harm import SegmentHarm
+from signals.rules.severe_issue import SevereIssue
+from signals.rules.thresholds import Threshold
+from signals.statistics.windows import SLOW_STEP, STEP
+from sinks.formats.arrays import lookup
+from sinks.population.silences import SURELY_SOME, has_stopped
+from sinks.unit_values.observations import HASHES, Observations, hash_rows
+from sinks.unit_values.observing import of_kind
+
+_FEWEST_UNITS: Final = 100
+"""In a sample, before it shows how many units a rule has."""
+
+_MANY_UNITS: Final = 1_000
+"""In a sample, among which a segment is missing only if it is rare or misspelt."""
+
+
+def check_rules(flag: FlagSample) -> Iterator[Result]:
+    detectors = detectors_of(flag.contract)
+    details = [Detail(problem) for detector in detectors for problem in _find_problems(detector, flag)]
+    unseen = [*_unseen_by_rules(flag)]
+    yield from unseen
+    if details:
+        yield Finding("unfit_rules", "rollback rules do not fit its traffic.", details)
+    elif detectors and len(flag.first) >= _FEWEST_UNITS and not unseen:
+        yield Fine("its rollback rules fit its traffic")
+
+
+def _find_problems(detector: Detector[Any], flag: FlagSample) -> Iterator[str]:
+    has_enough_units = len(flag.first) >= _FEWEST_UNITS
+    match detector:
+        case SevereIssue():
+            yield from _check_guardrails(detector, flag)
+        case SegmentHarm():
+            yield from _check_segments(detector, flag)
+        case MissingTelemetry() if has_enough_units:
+            yield from _check_silence(detector, _without_outliers(detector.observe(flag.rows)))
+        case Threshold() if has_enough_units:
+            yield from _check_threshold(detector, _without_outliers(detector.observe(flag.rows)))
+        case _:
+            pass
+
+
+def _check_guardrails(detector: SevereIssue, flag: FlagSample) -> Iterator[str]:
+    """Yield the guardrails that no event has, if one has nearly the same name."""
+    reported = Counter(flag.rows["guardrail"].drop_null().to_pylist())
+    watched = {name for rule in flag.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
+    for guardrail in detector.rule.guardrails:
+        if guardrail not in reported and (alike := most_alike(guardrail, reported.keys() - watched)):
+            yield f"{detector.name}: none is named {guardrail}, but {reported[alike]:,} are named {alike}"
+
+
+def _check_segments(detector: SegmentHarm, flag: FlagSample) -> Iterator[str]:
+    """Yield the segments that no exposure has, if there are many or one has nearly the same name."""
+    rule, exposures = detector.rule, of_kind(flag.rows, "exposure")
+    known = {*lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
+    for segment in rule.segments:
+        alike = most_alike(segment, known.difference(rule.segments))
+        if segment not in known and (alike or len(flag.first) >= _MANY_UNITS):
+            instead = f", but some have {alike}" if alike else ""
+            yield f"{detector.name}: no unit has the {rule.attribute} {segment}{instead}"
+
+
+def _check_silence(detector: MissingTelemetry, seen: Observations) -> Iterator[str]:
+    """Yield a problem if too few units have exposures, or outcomes, to notice when they stop."""
+    span, usual = detector.rule.for_, math.inf
+    for kind in np.unique(seen.label):
+        events = seen.at(seen.label == kind)
+        if np.ptp(events.time) >= span:
+            units = len(np.unique(events.time // span * HASHES + events.unit))  # each once in each span
+            usual = min(usual, units * span / np.ptp(events.time))
+
+    if not has_stopped(usual):
+        longer = math.ceil(2 * SURELY_SOME / usual * span / MINUTE)  # twice as many, as traffic varies
+        yield (
+            f"{detector.name} needs {SURELY_SOME} units in {duration(span)}, there are about {usual:.0f}; "
+            f"with for: {longer}m there would be enough"
+        )
+
+
+def _check_threshold(detector: Threshold[Any], seen: Observations) -> Iterator[str]:
+    """Yield the variations that have too few units, and control if the rule already fires for it."""
+    if not len(seen) or detector.units(seen, 0).delay:  # a sample has few ended metric windows
+        return
+    rule, contract = detector.rule, detector.contract
+    begin = int(seen.time.min()) // STEP * STEP
+    end = (int(seen.time.max()) // STEP + 1) * STEP
+    windows = (end - begin) / rule.window
+
+    # The whole sample is tested as one window. A unit counts once in each of the rule's windows, as in workers.
+    seen = replace(seen, unit=hash_rows(seen.unit, seen.time // rule.window) % HASHES)
+    until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # then means are tested too
+    whole = detector.with_rule(window=until - begin, minimum_units=1)
+
+    for watch in whole.watch(seen, TimeRange(until - STEP, until)):
+        units = watch.units[0] / max(windows, 1)
+        if not units or (contract.allocation and watch.variation not in contract.allocation):
+            continue
+        if windows >= 1 and units < rule.minimum_units > 1:
+            longer = math.ceil(rule.minimum_units / units * rule.window / HOUR)
+            yield (
+                f"{detector.name} needs {rule.minimum_units:,} units, {watch.variation} has about {units:.0f} in a "
+                f"window; with window: {longer}h it would have enough"
+            )
+        if watch.variation == contract.control and watch.fires[0]:
+            yield f"{detector.name} already fires for {watch.variation}: {watch.signal(0).summary}"
+
+
+def _without_outliers(seen: Observations) -> Observations:
+    """Return the events without the first and last hundredth: some clocks are wrong by years."""
+    low, high = np.quantile(seen.time, (0.01, 0.99)) if len(seen) else (0, 0)
+    return seen.at((seen.time >= low) & (seen.time <= high))
+
+
+def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
+    """Yield the rules whose events all come without a flag; a severe issue must name its variation."""
+    unseen = {
+        event.name for events in flag.topics.without_flag.values() for event in events if event.unit in flag.first
+    }
+    unseen -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
+    for name, rule in flag.contract.rollback_rules.items():
+        watched: set[str] = set()
+        if isinstance(rule, GuardrailRule):
+            watched = set(rule.guardrails)
+        for event in sorted(watched & unseen):
+            yield NotChecked(f"{name}, which does not see {event} as long as that lacks flagKey and variation")

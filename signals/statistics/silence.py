@@ -1,0 +1,117 @@
+"""Tells silence from traffic that fades, and from a variation whose units have moved to others. Pure.
+
+Time is counted in steps. A *span* has as many steps as the rule allows silence to last.
+"""
+
+import math
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from sinks.formats.arrays import Booleans, Integers
+from sinks.population.silences import has_stopped, is_next_to_none
+
+_BASELINE: Final = 3
+"""How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""
+
+SPANS_NEEDED: Final = _BASELINE + 2
+"""Up to the end of a window. A silence of two spans has had its signal."""
+
+RESUMED: Final = 0.05
+"""The share of the usual events from which a silence is over. It may have begun at noon, and end at night."""
+
+_LOST_OF_VARIATION: Final = 0.7
+_LOST_OF_FLAG: Final = 0.2
+_LOST_DEVIATIONS: Final = 5
+"""The whole flag must lack so many exposures, or a silent variation's units went to other variations."""
+
+
+class Silence(NamedTuple):
+    """The silence of a variation or a flag, at the end of each window."""
+
+    steps: Integers
+    """For how long any kind of event has been missing."""
+    fires: Booleans
+    events: list[Integers]
+    usual_events: list[Integers]
+    """Per span, for each kind of event."""
+    usual_units: Integers
+    is_unassigned: Booleans
+    """Whether the other variations have the units of this one."""
+
+
+class _Counts(NamedTuple):
+    """How many events or units came in each step."""
+
+    by_step: Integers
+    span: int
+
+    def total(self, last: Integers, steps: int) -> Integers:
+        """Return the sum of so many steps, up to each of the steps `last`."""
+        running: Integers = np.append(0, np.cumsum(self.by_step))
+        return running.take(last + 1, mode="clip") - running.take(last + 1 - steps, mode="clip")
+
+    def usual(self, last: Integers) -> Integers:
+        """Return the least sum of the baseline's spans, up to each of the steps `last`."""
+        totals = [self.total(last - earlier * self.span, self.span) for earlier in range(_BASELINE)]
+        return np.asarray(np.min(totals, axis=0))
+
+    def last_active(self, end: Integers) -> Integers:
+        """Return the last step with events, up to each end. A span with only strays counts as empty."""
+        active = np.where(self.by_step > 0, np.arange(len(self.by_step)), 0)
+        last = np.maximum.accumulate(active)[end]
+        has_only_strays = is_next_to_none(self.total(end, self.span), self.usual(end - self.span))
+        return np.where(has_only_strays, np.minimum(last, end - self.span), last)
+
+    def is_active(self, end: Integers) -> Booleans:
+        """Return whether the last half of a span has events."""
+        expected = self.total(end - self.span, _BASELINE * self.span) / _BASELINE
+        return ~is_next_to_none(self.total(end, math.ceil(self.span / 2)), expected)
+
+
+def find_silence(events: Integers, units: Integers, span: int, variation: int | None) -> Silence:
+    """Return the silence of a variation, or of the whole flag.
+
+    `events` and `units` are by kind, variation and step; exposures are first. A variation is not silent while the whole
+    flag is, nor if nobody is assigned to it any more.
+    """
+
+    def counts(by_variation: Integers, variation: int | None) -> _Counts:
+        return _Counts(by_variation.sum(axis=0) if variation is None else by_variation[variation], span)
+
+    end = np.arange(SPANS_NEEDED * span - 1, events.shape[-1])
+    kinds = [counts(of_kind, variation) for of_kind in events]
+    flag_kinds = [counts(of_kind, None) for of_kind in events]
+    last = np.array([kind.last_active(end) for kind in kinds])
+
+    # Units show what to expect, since one may have any number of events.
+    usual_units = np.array([counts(of_kind, variation).usual(at) for of_kind, at in zip(units, last, strict=True)])
+    is_silent = has_stopped(usual_units)
+    is_unassigned = np.zeros_like(is_silent)
+    if variation is not None:
+        is_unassigned = _is_unassigned(kinds[0], flag_kinds[0], last, end)
+        is_silent &= ~is_unassigned & [kind.is_active(end) for kind in flag_kinds]
+
+    steps = (is_silent * (end - last)).max(axis=0)
+    return Silence(
+        steps=steps,
+        fires=steps // span == 1,
+        events=[kind.total(end, span) for kind in kinds],
+        usual_events=[kind.usual(end - span) for kind in kinds],
+        usual_units=usual_units.max(axis=0),
+        is_unassigned=is_unassigned[0],
+    )
+
+
+def _is_unassigned(own: _Counts, flag: _Counts, last: Integers, end: Integers) -> Booleans:
+    """Return whether a variation lacks exposures after the step `last`, while the flag has about as many as before."""
+    # Only the middle of a span counts: exposures still come after the last outcome, and may be back at its end.
+    steps = math.ceil(own.span * 3 / 5)
+    until = np.minimum(last + own.span * 4 // 5, end)
+    own_expected = own.usual(last) * steps / own.span
+    expected = flag.usual(last) * steps / own.span
+
+    lost = expected - flag.total(until, steps)
+    needed = [_LOST_OF_VARIATION * own_expected, _LOST_OF_FLAG * expected, _LOST_DEVIATIONS * np.sqrt(expected)]
+    is_flag_intact: Booleans = lost < np.max(needed, axis=0)
+    return is_flag_intact & (own.total(until, steps) <= RESUMED * own_expected)

@@ -1,0 +1,135 @@
+"""Tests a share or a mean against a threshold. Pure.
+
+Each window is tested together with shorter and longer spans that end with it. The last third shows sudden harm in half
+the time. The longer ones find harm at night, when there are few units, and rates that drift slowly.
+"""
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import HOUR, MINUTE
+from signals.signal import Signal
+from signals.statistics.spans import Means, Shares
+from signals.statistics.windows import SLOW_STEP
+from sinks.formats.arrays import Booleans, Integers
+from sinks.population.silences import has_stopped
+from sinks.unit_values.observations import Floats
+
+LONGEST_SPAN: Final = 6 * HOUR
+"""The window of a rule itself may be longer."""
+
+WINDOW_SPAN: Final = 1
+"""The place of a rule's own window among its spans."""
+
+_SURPRISE: Final = 6.0
+_SHORT_SPAN: Final = 15 * MINUTE
+"""A short span needs a p-value of one in a million. Longer ones need less, since fewer of them are independent."""
+
+_HYSTERESIS: Final = 2.0
+"""How much more surprise a recovery needs, so that a signal does not end and begin again while its harm lasts."""
+
+
+def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
+    """Return the lengths of time that a rule with this window tests, in µs, ascending."""
+    lengths = [window // 3, window]
+    while lengths[-1] * 4 <= longest:
+        lengths.append(lengths[-1] * 4)
+    return np.array(lengths)
+
+
+@dataclass(frozen=True)
+class ThresholdTest:
+    """The test of all variations in all windows."""
+
+    spans: Shares | Means
+    lengths: Integers
+    windows: Integers
+    threshold: float
+    minimum_units: float
+    is_upper: bool = True
+
+    @cached_property
+    def is_tested(self) -> Booleans:
+        """By span and window. Means and long spans change slowly, so they are tested less often."""
+        is_frequent = (np.arange(len(self.lengths)) <= WINDOW_SPAN) & isinstance(self.spans, Shares)
+        return np.asarray(is_frequent[:, np.newaxis] | (self.windows % SLOW_STEP == 0))
+
+    @cached_property
+    def clearest_span(self) -> Integers:
+        """By variation and window: the span that shows harm most clearly."""
+        return np.asarray(self._significance.argmax(axis=0))
+
+    @cached_property
+    def reported_span(self) -> Integers:
+        """The shortest span from the window on that has enough units, unless a longer one shows the harm."""
+        has_enough = (self.spans.units >= self.minimum_units) & self.is_tested[:, np.newaxis]
+        shortest: Integers = WINDOW_SPAN + has_enough[WINDOW_SPAN:].argmax(axis=0)
+        return np.maximum(shortest, self.clearest_span)
+
+    @cached_property
+    def units(self) -> Floats:
+        return np.choose(self.reported_span, self.spans.units)
+
+    @cached_property
+    def rate(self) -> Floats:
+        """The share or the mean of the reported span; NaN with too few units."""
+        return np.where(self.units >= self.minimum_units, np.choose(self.reported_span, self.spans.observed), np.nan)
+
+    @cached_property
+    def fires(self) -> Booleans:
+        is_significant: Booleans = self._significance.max(axis=0) >= 1
+        return is_significant & self.is_beyond(self.rate)
+
+    def is_beyond(self, rate: Floats) -> Booleans:
+        return rate > self.threshold if self.is_upper else rate < self.threshold
+
+    def is_after(self, signal: Signal) -> Booleans:
+        """Return which spans begin after a signal, by span and window."""
+        return self.windows - self.lengths[:, np.newaxis] >= signal.time
+
+    def describe(self, variation: int, window: int) -> dict[str, float]:
+        """Return the numbers of a signal: those of the reported span, and the rate of a shorter one."""
+        rates = self.spans.observed[:, variation, window]
+        units = self.units[variation, window]
+        span = self.reported_span[variation, window]
+        shorter = min(self.clearest_span[variation, window], span - 1)
+
+        numbers = {"units": units, "lately": rates[shorter], "lately_minutes": self.lengths[shorter] / MINUTE}
+        if isinstance(self.spans, Means):
+            return numbers | {"mean": rates[span]}
+        return numbers | {"affected": rates[span] * units, "share": rates[span], "allowed": self.threshold}
+
+    def has_recovered(self, variation: int, signal: Signal, shortest: int) -> Booleans:
+        """Return in which windows a span of at least `shortest` µs is within the threshold, and clearly better.
+
+        A signal records only the beginning of its harm, so a clear drop from the time just before counts too.
+        """
+        numbers = signal.evidence.numbers
+        worst = max if self.is_upper else min
+        harm = worst(numbers[name] for name in ("share", "mean", "lately") if name in numbers)
+        surprise = np.maximum(self.spans.surprise(harm, is_above=not self.is_upper), self.spans.drop())
+
+        is_better = (surprise >= self._needed + _HYSTERESIS) & ~self.is_beyond(self.spans.estimate)
+        counts = self.is_tested & self.is_after(signal) & (self.lengths >= shortest)[:, np.newaxis]
+        return np.asarray((is_better[:, variation] & counts).any(axis=0))
+
+    def is_unused(self, variation: int) -> Booleans:
+        """Return in which windows a span lacks the units that the next longer one predicts, or an hour has none."""
+        units, lengths = self.spans.units[:, variation], self.lengths[:, np.newaxis]
+        expected = np.diff(units, axis=0) * lengths[:-1] / np.diff(lengths, axis=0)
+        is_empty = (units[-1] == 0) & (lengths[-1] >= HOUR)
+        is_unused = np.vstack([has_stopped(expected, units[:-1]), is_empty])
+        return np.asarray((is_unused & self.is_tested).any(axis=0))
+
+    @property
+    def _needed(self) -> Floats:
+        """The surprise from which each span is significant."""
+        return _SURPRISE - np.log10(np.maximum(self.lengths / _SHORT_SPAN, 1))[:, np.newaxis, np.newaxis]
+
+    @cached_property
+    def _significance(self) -> Floats:
+        surprise = self.spans.surprise(self.threshold, is_above=self.is_upper)
+        return np.where(self.is_tested[:, np.newaxis], surprise / self._needed, 0)

@@ -1,0 +1,39 @@
+"""Decides which rows are copies of one event, for readouts and rollback rules."""
+
+from collections.abc import Callable, Sequence
+
+import numpy as np
+import numpy.typing as npt
+
+from sinks.formats.arrays import Booleans, Integers
+
+
+def find_duplicates(
+    key: npt.NDArray[np.integer],
+    time: Integers,
+    order: Callable[[Integers], Sequence[npt.NDArray[np.integer]]],
+    within: int | Integers,
+) -> Booleans:
+    """Return which rows do not count. Of those with one key, which is a hash, only the first does.
+
+    `order` returns the columns that sort some rows. If the next row is `within` µs or more apart from a row, it is
+    another event, as it is for the join.
+    """
+    rows = _find_suspects(key.view(np.uint64))
+    rows = rows[np.lexsort([*reversed(order(rows)), key[rows]])]
+    earlier, later = rows[:-1], rows[1:]
+    is_near = np.abs(time[later] - time[earlier]) < np.broadcast_to(within, len(key))[earlier]
+
+    is_duplicate = np.zeros(len(key), bool)
+    is_duplicate[later] = is_near & (key[later] == key[earlier])
+    return is_duplicate
+
+
+def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
+    """Return the rows whose hash may be another row's too. This takes a sixth of the time of sorting."""
+    suspects = np.arange(len(hashes))
+    for shift in (0, 20, 40):  # each round keeps those that share other bits too
+        slots = (hashes >> shift).view(np.int64) & (1 << (2 * len(hashes)).bit_length()) - 1
+        shared = np.flatnonzero((np.bincount(slots) > 1).take(slots))
+        suspects, hashes = suspects.take(shared), hashes.take(shared)
+    return suspects
