@@ -17,6 +17,7 @@ from readout.statistics import differ, uneven
 from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, EXPOSURE_GAP, MANY, OWED_SHARE, UNUSUAL
 from sinks.population.cohort import Both
 from sinks.population.values import is_expense
+from sinks.query.metrics import is_owed_per_request
 
 _ROUNDING: Final = 1e-9
 
@@ -95,8 +96,8 @@ class _Side:
         own, other = exposed[::-1] if self.is_candidate else exposed
         if other - own > EXPOSURE_GAP:
             yield self._shortfall("exposures", (own, other), math.inf, math.inf)
-        elif own < other:
-            yield self._shortfall("exposures", (own, other), *self._reach(1 - own / other))
+        elif (gap := other - own - self._shared_loss) > 0:
+            yield self._shortfall("exposures", (own, other), *self._reach(gap / other))
 
     def _of_values(self) -> Iterator[Shortfall]:
         """Yield the units without a value. Control's published failures explain as many of its own."""
@@ -107,14 +108,14 @@ class _Side:
         ]
         explained = 0 if self.is_candidate else max(own.failed - other.failed, 0)
 
-        gap = other.known - own.known - explained
+        gap = other.known - own.known - explained - self._shared_loss
         if gap > _ROUNDING and differ(valued, units, self.alpha):
             shortfall = self._shortfall("values", (own.known, other.known), *self._reach(gap / other.known))
             yield from self._unless_more_respond(shortfall)
         elif self.is_candidate and other.known + other.unserved >= COMPLETE_SHARE:
             # Only failures take control's values away, so they must not make other losses look usual.
             expected = other.known + max(other.unserved - own.failed, 0)
-            gap = expected - own.known
+            gap = expected - own.known - self._shared_loss
             if gap > _ROUNDING and differ([valued[0], round(expected * units[1])], units, self.alpha):
                 yield self._shortfall("outcomes", (own.known, expected), *self._reach(gap / expected))
 
@@ -161,14 +162,14 @@ class _Side:
     def _of_calls(self) -> Iterator[Shortfall]:
         """Yield the further calls of units that have no event, if the other variation has one for each call."""
         own, other = self.own, self.other
-        if not own.further or not other.further or (self._counts_absence and not self._is_feed):
+        is_owed = all(map(is_owed_per_request, self.metric.parts)) and (self._is_feed or not self._counts_absence)
+        if not (is_owed and own.further and _has_one_per_call(other)):
             return
         shares = (1 - own.unreported / own.further, 1 - other.unreported / other.further)
         unreported = [round(sample.unreported * sample.read) for sample in (own, other)]
         further = [round(sample.further * sample.read) for sample in (own, other)]
-        is_one_per_call = shares[1] - other.surplus / other.further >= EXPECTED_SHARE
         # A few more are missing if outcomes are slower, so that the window's end cuts them off.
-        if is_one_per_call and shares[0] < EXPECTED_SHARE * shares[1] and differ(unreported, further, self.alpha):
+        if shares[0] < EXPECTED_SHARE * shares[1] and differ(unreported, further, self.alpha):
             yield self._missing_terms("calls", shares, own.further * (shares[1] - shares[0]))
 
     def _of_amounts(self) -> Iterator[Shortfall]:
@@ -240,6 +241,18 @@ class _Side:
         return missing_share * room, missing_share * (room if self.own.may_be_negative else value)
 
     @property
+    def _shared_loss(self) -> float:
+        """The share of units that this variation loses whole, where the other loses as many single requests.
+
+        A lost event takes a unit with one request away. It leaves one with several with too few events, or too many.
+        """
+        if not _has_one_per_call(self.other):
+            return 0.0
+        own, other = (min(sample.unreported, sample.surplus) for sample in (self.own, self.other))
+        single_requests = 1 - self.own.further / self.other.further
+        return max(min(other - own, other * single_requests), 0)
+
+    @property
     def _is_feed(self) -> bool:
         """Whether most of the source's reports are of no harm, so that every unit should have some."""
         metric, other = self.metric, self.other
@@ -270,3 +283,8 @@ class _Side:
     @property
     def _reads_guardrail(self) -> bool:
         return isinstance(self.metric, Metric) and self.metric.reads == "guardrail"
+
+
+def _has_one_per_call(sample: Sample) -> bool:
+    """Return whether units with several calls have about one event for each."""
+    return sample.further > 0 and 1 - (sample.unreported + sample.surplus) / sample.further >= EXPECTED_SHARE

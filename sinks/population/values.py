@@ -48,7 +48,7 @@ class Values:
     lacking: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
     reports: Reports | None = None
-    """None if a call without an event is no missing value."""
+    """None unless the events may come once per request."""
     failures: Failures | None = None
     identified: tuple[int, int] = (0, 0)
     """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""

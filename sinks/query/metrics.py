@@ -63,9 +63,9 @@ class Column:
 
     @property
     def may_report_calls(self) -> bool:
-        """Whether a request without an event may be a missing value: a term of a sum, or a safety check."""
-        is_owed = self.metric.aggregate == "sum" or self.metric.reads == "guardrail"
-        return is_owed and _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
+        """Whether its events may come once per request, so that counting both shows what is missing."""
+        is_counted = is_owed_per_request(self.metric) or self.metric.per_call
+        return is_counted and _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +104,11 @@ def sources_of(
         Source(f"source_{number}", unit, table, columns)
         for number, ((unit, table), columns) in enumerate(groups.items())
     ]
+
+
+def is_owed_per_request(metric: Metric) -> bool:
+    """Return whether a request without an event may be a missing value: a term of a sum, or a safety check."""
+    return metric.aggregate == "sum" or metric.reads == "guardrail"
 
 
 def needs_every_value(metric: Metric) -> bool:

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import numpy as np
 import pytest
 
 from tests.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
@@ -110,6 +111,24 @@ def test_units_without_an_exposure_matter_only_if_the_variations_differ_in_them(
     result = play.read()
     assert result.next_step == step
     assert "outcomes before any exposure" in result.proofs[2].text
+
+
+@pytest.mark.parametrize(("lost_in_control", "expands"), [(0.03, True), (0, False)])
+def test_a_single_call_may_lose_as_many_events_as_the_agent_that_it_replaces(start, lost_in_control, expands):
+    latency = metric("ms", "quantile", "each", "decrease", quantile=0.95, margin="20%")
+    play, rng = (
+        start(metrics={"solved": SOLVED, "latency": latency}, guardrailMetrics=["latency"]),
+        np.random.default_rng(1),
+    )
+    for day, unit, variation, is_candidate, rate in better(play, 3_000):
+        lost = 0.03 if is_candidate else lost_in_control
+        for step in range(1 if is_candidate else 3):
+            if rng.random() >= lost:
+                play.expose(day + step * SECOND, unit, variation)
+            if rng.random() >= lost:
+                values = {"solved": rng.random() < rate, "ms": rng.lognormal(7, 0.35)}
+                play.send("outcomes", day + step * SECOND, unit, variation, event="done", **values)
+    assert (play.read().next_step == "expand") == expands
 
 
 @pytest.mark.parametrize(
