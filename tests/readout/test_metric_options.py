@@ -7,7 +7,7 @@ from contracts.errors import ContractError
 from readout.unit.path import path_of
 from sinks.maintenance.forgetting import Forgetter
 from sinks.unit_values.observations import IGNORED
-from sinks.unit_values.observing import observe_readings
+from sinks.unit_values.observing import observe_metric
 from tests.operations.audit.auditing import audited
 from tests.readout.releases import MINUTE, SOLVED, Play, metric, row
 from tests.sinks.searching import files_with
@@ -86,7 +86,8 @@ def test_rules_read_the_same_events(play) -> None:
     events = pa.Table.from_batches(play.lab.checkpoint(writer, close=False).events)
     contract = play.contract()
     for name, units in {"escalated": ["a", "b", "c"], "top_cost": ["a", "c"]}.items():
-        seen = observe_readings(contract, contract.metric(name), events)
+        seen = observe_metric(contract, contract.metric(name), events)
+        seen = seen.at(~seen.is_exposure)
         outcomes = events.filter(pa.compute.equal(events["kind"], "outcome"))
         assert outcomes["unit_id"].filter(pa.array(seen.value != IGNORED)).to_pylist() == units
 
