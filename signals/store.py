@@ -170,10 +170,9 @@ class SignalStore:
         """Yield each signal that was read or written, in its last state."""
         files = dict(self._files)  # another thread may add to them
         for name, signal in files.items():
-            if name.endswith(f"/{signal.id}") and name + _ENDED not in files:
-                yield signal.model_copy(update={"ended": signal.time + _LASTED})
-            elif name + _ENDED not in files:
-                yield signal
+            if name + _ENDED not in files:
+                is_daily = name.endswith(f"/{signal.id}")
+                yield signal.model_copy(update={"ended": signal.time + _LASTED}) if is_daily else signal
 
     def has(self, signal: Signal) -> bool:
         """Return whether a signal with this ID is known."""

@@ -17,6 +17,7 @@ from pipeline.join.facts import Facts
 from sinks.formats.arrays import Coded, times
 from sinks.unit_values.attempts import is_answered, is_set
 from sinks.unit_values.fallbacks import is_familiar
+from sinks.unit_values.observing import of_kind
 
 NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
 ENOUGH: Final = 100  # exposures among which an attribute is missing only if it is never there
@@ -25,7 +26,7 @@ _SHOWN: Final = 3
 
 def check_exposures(flag: FlagSample) -> Iterator[Result]:
     """Compare exposures with the flag file."""
-    contract, exposures = flag.contract, flag.rows.filter(pc.equal(flag.rows["kind"], "exposure"))
+    contract, exposures = flag.contract, of_kind(flag.rows, "exposure")
     if not len(exposures):
         return
     marked = _marked(contract, exposures)

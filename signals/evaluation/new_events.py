@@ -44,7 +44,8 @@ class Wanted(NamedTuple):
     """The metric window in µs of each flag that also needs the events in tables."""
 
     def is_in(self, segment: SegmentRef) -> bool:
-        return any(latest >= self.since and flag in self.flags for flag, latest in segment.flags.items())
+        recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}
+        return not recent_flags.isdisjoint(self.flags)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +63,6 @@ class Position:
     @property
     def next_offsets(self) -> dict[str, int]:
         return {topic.name: topic.next_offset for topic in self.manifest.topics.values()} if self.manifest else {}
-
-    def is_before(self, segment: SegmentRef) -> bool:
-        """Return whether a segment may have unread events."""
-        first = self.next_offsets
-        return not first or any(last >= first.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
 
 @dataclass(slots=True)
@@ -118,7 +114,9 @@ class NewEvents:
     ) -> list[FileRef | SegmentRef]:
         """Return the files that may have unread events: the oldest first, and those without a flag last."""
         wanted, first = self.wanted, position.next_offsets
-        segments = [segment for segment in manifest.segments if wanted.is_in(segment) and position.is_before(segment)]
+        segments = [segment for segment in manifest.segments if wanted.is_in(segment)]
+        if first:
+            segments = [segment for segment in segments if _has_unread(segment, first)]
 
         files = sorted(tables, key=day_of)
         without_flag = [file for file in files if file.table == WITHOUT_FLAG]
@@ -192,6 +190,10 @@ def find_offsets(
         for topic, first, last in zip(*spans.to_pydict().values(), strict=True):
             ranges.append(OffsetRange(topic=topic, partition=manifest.partition, first=first, last=last))
     return tuple(sorted(ranges, key=lambda offsets: (offsets.topic, offsets.partition)))
+
+
+def _has_unread(segment: SegmentRef, next_offsets: Mapping[str, int]) -> bool:
+    return any(last >= next_offsets.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
 
 def _take_batches(waiting: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:

@@ -56,7 +56,10 @@ class Progress:
         return waiting
 
     def _partitions(self) -> Sequence[int]:
-        return range(max(topic.partitions for topic in self._looks[0][1].values())) if self._looks else ()
+        if not self._looks:
+            return ()
+        _, newest_topics = self._looks[0]
+        return range(max(topic.partitions for topic in newest_topics.values()))
 
 
 def _unread(topics: Mapping[str, TopicOffsets], number: int, manifest: Manifest | None) -> int:

@@ -33,13 +33,13 @@ def episodes(
             if settled is not None and watch.state:
                 settled[watch.scope] = watch.state
 
-            changes = [*_follow(watch, newest.get(watch.scope))]
-            yield from changes
-            if changes and changes[-1].ended is not None:
-                newest[watch.scope] = changes[-1]
-                has_ended = True
-            else:
-                finished.add(watch.scope)
+            finished.add(watch.scope)
+            for signal in _follow(watch, newest.get(watch.scope)):
+                yield signal
+                if signal.ended is not None:
+                    newest[watch.scope] = signal
+                    finished.remove(watch.scope)
+                    has_ended = True
 
 
 def _follow(watch: Watch, signal: Signal | None) -> Iterator[Signal]:

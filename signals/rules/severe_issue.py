@@ -18,6 +18,7 @@ from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
 from sinks.query.sql_text import literal
+from sinks.unit_values.attempts import is_set
 from sinks.unit_values.observations import EVERY_SAMPLE, Floats, Observations, together
 from sinks.unit_values.observing import observe_rows, of_kind
 
@@ -68,7 +69,7 @@ class SevereIssue(Detector[GuardrailRule]):
         is_issue = Coded.of(events["guardrail"]).where(self.rule.guardrails.__contains__)
         is_issue &= Coded.of(events["severity"]).where(lambda severity: severity != "info")
         if self.rule.confirmed:
-            is_issue &= events["confirmed"].fill_null(fill_value=False).to_numpy()
+            is_issue &= is_set(events["confirmed"])
 
         _, values, row = entries(events["values"])
         says_yes = np.zeros(len(events), bool)
@@ -132,9 +133,9 @@ class SevereIssue(Detector[GuardrailRule]):
         """Return a query for the first reports with their traces, each with the number of all, and of their units."""
         return _INCIDENTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
 
-    def signal_reports(self, events: pa.Table, partition: int) -> Iterator[Signal]:
+    def signal_reports(self, events: pa.Table, flag_keys: Coded, partition: int) -> Iterator[Signal]:
         """Yield a signal for the first and the last report of each variation, among the events of any flags."""
-        is_own = Coded.of(events["flag_key"]).where(self.contract.flag_key.__eq__)
+        is_own = flag_keys.where(self.contract.flag_key.__eq__)
         reports = events.filter(pa.array(is_own & self.is_reported(events)))
         published = published_at(reports)
         variations = Coded.of(reports["variation"]).codes
@@ -164,10 +165,11 @@ def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch
     if not batches:
         return
     guardrails = pa.Table.from_batches(batches).unify_dictionaries()
+    flag_keys = Coded.of(guardrails["flag_key"])
     for contract in contracts:
         for name, rule in contract.rollback_rules.items():
             if isinstance(rule, GuardrailRule):
-                yield from SevereIssue(contract, name, rule).signal_reports(guardrails, partition)
+                yield from SevereIssue(contract, name, rule).signal_reports(guardrails, flag_keys, partition)
 
 
 def _is_over(seen: Observations, variation: int, recent: Floats, windows: Integers, signal: Signal) -> Booleans:

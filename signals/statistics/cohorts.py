@@ -115,11 +115,11 @@ class Sample:
         imbalance = calls / (controls * candidate_size + candidates * control_size)
 
         excess = (controls * candidate_sum - candidates * control_sum) / units
-        slot = self.time // SHORTEST_COHORT * SHORTEST_COHORT
         begins = is_first(cohort)
+        first_entry, last_entry = self.time[begins], self.time[np.roll(begins, -1)]
         return Cohorts(
-            since=slot[begins],
-            until=slot[np.roll(begins, -1)] + SHORTEST_COHORT,
+            since=first_entry // SHORTEST_COHORT * SHORTEST_COHORT,
+            until=(last_entry // SHORTEST_COHORT + 1) * SHORTEST_COHORT,
             excess=excess - weight * discount * np.sqrt(spread),
             variance=weight * spread * np.maximum(imbalance, 1),
             largest_step=np.maximum(controls * (1 - mean), candidates * mean) / units * (weight > 0),

@@ -4,12 +4,14 @@ Time is counted in steps. A *span* has as many steps as the rule allows silence 
 """
 
 import math
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.silences import has_stopped, is_next_to_none
+from sinks.population.silences import has_stopped, is_next_to_none, running_total
 
 _BASELINE: Final = 3
 """How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""
@@ -40,16 +42,20 @@ class Silence(NamedTuple):
     """Whether the other variations have the units of this one."""
 
 
-class _Counts(NamedTuple):
+@dataclass(frozen=True)
+class _Counts:
     """How many events or units came in each step."""
 
     by_step: Integers
     span: int
 
+    @cached_property
+    def _running(self) -> Integers:
+        return running_total(self.by_step)
+
     def total(self, last: Integers, steps: int) -> Integers:
         """Return the sum of so many steps, up to each of the steps `last`."""
-        running: Integers = np.append(0, np.cumsum(self.by_step))
-        return running.take(last + 1, mode="clip") - running.take(last + 1 - steps, mode="clip")
+        return self._running.take(last + 1, mode="clip") - self._running.take(last + 1 - steps, mode="clip")
 
     def usual(self, last: Integers) -> Integers:
         """Return the least sum of the baseline's spans, up to each of the steps `last`."""

@@ -39,7 +39,7 @@ def is_next_to_none(came: _Counts, expected: _Counts) -> Booleans:
 def find_silences(chances: Integers, hits: Integers) -> list[slice]:
     """Return the runs of slots without a hit, where the rate of all other slots predicts many."""
     starts, ends = _runs_without(hits)
-    chances_before = _running_total(chances)
+    chances_before = running_total(chances)
     share = (chances_before[ends] - chances_before[starts]) / max(chances_before[-1], 1)
 
     is_silence = has_stopped(_surprise(share, hits.sum()))
@@ -59,7 +59,7 @@ def find_own_silences(chances: Integers, hits: Integers, other_chances: Integers
 def find_stops(chances: Integers, hits: Integers, burst: float) -> list[slice]:
     """Return the runs of slots without a hit, where the rate just before predicts many. Hits come `burst` at a time."""
     starts, ends = _runs_without(hits)
-    chances_before, hits_before = _running_total(chances), _running_total(hits)
+    chances_before, hits_before = running_total(chances), running_total(hits)
     length = chances_before[ends] - chances_before[starts]
 
     # The rate is that of an equally long stretch before the run, since a ramp changes it.
@@ -75,7 +75,7 @@ def _runs_without(hits: Integers) -> tuple[Integers, Integers]:
     return edges[::2], edges[1::2]
 
 
-def _running_total(counts: Integers) -> Integers:
+def running_total(counts: Integers) -> Integers:
     return np.concatenate([[0], np.cumsum(counts)])
 
 

@@ -13,6 +13,7 @@ from contracts.flags import REPORTED
 from contracts.route_settings import HELPER_MODELS, STEP_MODELS
 from sinks.formats.arrays import Booleans, Coded, Integers
 from sinks.query.templates import render
+from sinks.unit_values.observations import NEVER
 from sinks.unit_values.requests import find_evaluations
 
 _SLOT: Final = 5 * MINUTE
@@ -40,7 +41,7 @@ class Span(NamedTuple):
         return max(self.until - self.since, 0)
 
 
-ALWAYS: Final = Span(0, 2**62)
+ALWAYS: Final = Span(0, NEVER)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import REPORTED, Contract, Metric
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, Integers
 from sinks.unit_values.observations import NEVER, Floats, Observations
 from sinks.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
 from sinks.unit_values.query import is_excluded_sql
@@ -55,19 +55,23 @@ class _Mark(IntEnum):
     CANCELLED = 8
 
 
-def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats) -> Observations:
+def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> Observations:
     """Return the exposures that are not excluded, with their marks as label, and the name of their event as rank."""
-    attempts = _mark(contract, exposures, values)
-    return attempts.at(_is_eligible(contract, exposures, attempts))
+    attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
+    attempts.key[:] = keys
+    for column in REPORTED:
+        attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE
+    for mark in (_Mark.FALLBACK_USED, _Mark.FAILED, _Mark.CANCELLED):
+        attempts.label[is_set(exposures[mark.name.lower()])] |= mark.value
+    return attempts.at((attempts.variation >= 0) & ~is_excluded(contract, exposures))
 
 
 def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> Observations:
     """Return the same with the value 1 for a failure, and their request as key."""
     has_failed = ~is_answered(exposures) if with_cancelled else is_set(exposures["failed"])
-    attempts = _mark(contract, exposures, has_failed.astype(float))
     trace = hash_texts(exposures["trace_id"])
-    attempts.key = np.where(trace == NO_TRACE, duplicate_keys(exposures), trace)
-    return attempts.at(_is_eligible(contract, exposures, attempts))
+    request = np.where(trace == NO_TRACE, duplicate_keys(exposures), trace)
+    return observe_attempts(contract, exposures, has_failed.astype(float), request)
 
 
 def without_evaluations(attempts: Observations, since: int) -> Observations:
@@ -109,19 +113,6 @@ def is_answered(exposures: pa.Table) -> Booleans:
 def is_set(column: pa.ChunkedArray) -> Booleans:
     """Return a column of booleans, with false for null."""
     return np.asarray(pc.fill_null(column, fill_value=False))
-
-
-def _mark(contract: Contract, exposures: pa.Table, values: Floats) -> Observations:
-    attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
-    for column in REPORTED:
-        attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE
-    for mark in (_Mark.FALLBACK_USED, _Mark.FAILED, _Mark.CANCELLED):
-        attempts.label[is_set(exposures[mark.name.lower()])] |= mark.value
-    return attempts
-
-
-def _is_eligible(contract: Contract, exposures: pa.Table, attempts: Observations) -> Booleans:
-    return (attempts.variation >= 0) & ~is_excluded(contract, exposures)
 
 
 def _has(attempts: Observations, marks: int) -> Booleans:
