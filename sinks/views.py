@@ -7,7 +7,6 @@ again on a new connection, as `reading` does.
 # ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quoted` or `literal` escaped
 
 import glob
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
@@ -20,7 +19,6 @@ import pyarrow as pa
 
 from contracts.changes import epochs, undecided
 from contracts.dead_letters import REASONS
-from contracts.errors import FilesReplaced
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import DIMENSIONS, Metric
 from contracts.times import to_datetime
@@ -32,6 +30,7 @@ from sinks.query.failures import explained
 from sinks.query.flag_views import flag_views
 from sinks.query.metrics import names_alone
 from sinks.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
+from sinks.query.retries import again
 from sinks.query.segment_rows import SegmentRows
 from sinks.query.session import open_database
 from sinks.query.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
@@ -40,12 +39,6 @@ from sinks.query.templates import render
 from sinks.query.view_tables import contract_tables, manifest_tables, range_table
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.warehouse.views import add_tables
-
-TRIES: Final = 6
-"""How often to read while compactions replace files."""
-
-PAUSE_S: Final = 0.5
-"""Between two tries; files of a day are replaced within a second."""
 
 _T = TypeVar("_T")
 
@@ -163,16 +156,6 @@ def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T]
     return again(attempt)
 
 
-def again(read: Callable[[], _T]) -> _T:
-    """Return what `read` returns, which is called again if it raises `FilesReplaced`."""
-    for _ in range(TRIES - 1):
-        try:
-            return read()
-        except FilesReplaced:
-            time.sleep(PAUSE_S)
-    return read()
-
-
 def _connect_to(
     place: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
 ) -> duckdb.DuckDBPyConnection:
@@ -191,7 +174,10 @@ def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
     if is_bucket(place):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
-        connection.register_filesystem(BucketFiles(place, snapshot.files))
+        files = BucketFiles(place, snapshot.files)
+        if snapshot.flag is not None:  # its queries read nearly all of these files
+            files.fetch_small()
+        connection.register_filesystem(files)
     else:
         connection.execute("SET async_threads = 0")  # to read local files ahead in other threads only adds CPU time
     return connection

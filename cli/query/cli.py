@@ -1,7 +1,6 @@
 """The command `evidence query`: runs a statement over the views of a lake, again if files are replaced meanwhile."""
 
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from shutil import get_terminal_size
@@ -19,7 +18,8 @@ from contracts.times import format_time
 from pipeline.settings import Settings, load
 from sinks.query.failures import explained
 from sinks.query.read_only import check_read_only, lock
-from sinks.views import PAUSE_S, TRIES, connect
+from sinks.query.retries import Retries
+from sinks.views import connect
 from sinks.warehouse.views import problems
 
 
@@ -44,16 +44,17 @@ def answer(settings: Settings, sql: str, form: Form = "text", width: int | None 
     `width` is that of the terminal they go to, None for a file or a pipe. Raises EvidenceError for a statement that
     would write into the lake, and for errors of DuckDB.
     """
-    for tries_left in range(TRIES - 1, -1, -1):
+    retries = Retries()
+    while True:
         printed = False
         try:
             for piece in _answer(settings, sql, form, width):
                 printed = True
                 yield piece
-        except FilesReplaced:
-            if printed or not tries_left:
+        except FilesReplaced as error:
+            if printed:
                 raise
-            time.sleep(PAUSE_S)
+            retries.wait_after(error)
         else:
             return
 

@@ -3,6 +3,7 @@
 import io
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from threading import get_ident
@@ -13,7 +14,7 @@ from fsspec.utils import glob_translate
 
 from sinks.storage.bucket import client_of, faults
 from sinks.storage.file_cache import FileCache, cache_of
-from sinks.storage.protocol import StoredFile
+from sinks.storage.protocol import StoredFile, parallel
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -80,6 +81,16 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         blocks = self._read_blocks(path, range(first, end, BLOCK_BYTES))
         return b"".join(blocks)[start - first : end - first]
 
+    def fetch_small(self) -> None:
+        """Download the known files of one block, in parallel, before a compaction can replace them under a query."""
+
+        def fetch(path: str) -> None:
+            with suppress(FileNotFoundError):  # a query that needs the file reports it
+                self._read_blocks(path, range(1))
+
+        small = [path for path, about in self._listed.items() if about["size"] <= BLOCK_BYTES]
+        parallel(fetch, [path for path in small if not self._cache.has_piece(self.name(path), self._label(path, 0))])
+
     def name(self, path: str) -> str:
         """Return the name in the lake; other places of the bucket cannot be read."""
         if not path.startswith(f"{self._url}/"):
@@ -89,7 +100,7 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
     def _read_blocks(self, path: str, starts: range) -> list[bytes]:
         """Return the blocks at these offsets. Those that are not cached and adjacent take one request."""
         name, about = self.name(path), self._about(path)
-        labels = {start: f"{about['e_tag']} {about['last_modified']} {start}" for start in starts}
+        labels = {start: self._label(path, start) for start in starts}
         blocks = {start: block for start in starts if (block := self._cache.piece(name, labels[start]))}
 
         if missing := [start for start in starts if start not in blocks]:
@@ -100,6 +111,10 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
                 blocks[start] = bytes(content)
                 self._cache.add_piece(name, labels[start], blocks[start])
         return [blocks[start] for start in starts]
+
+    def _label(self, path: str, start: int) -> str:
+        about = self._about(path)
+        return f"{about['e_tag']} {about['last_modified']} {start}"
 
     def _about(self, path: str) -> "ObjectMeta":
         if path not in self._listed:

@@ -69,15 +69,22 @@ class FileCache:
 
     def piece(self, name: str, label: str) -> bytes | None:
         """Return a version or a range of a file; None if it is not here."""
-        path = self._place(name, _digest(label) + _PIECE)
+        path = self._place_of_piece(name, label)
         with suppress(FileNotFoundError):
             self._touch(path)
             return path.read_bytes()
         return None
 
+    def has_piece(self, name: str, label: str) -> bool:
+        """Return whether a piece is here; that counts as a use."""
+        with suppress(FileNotFoundError):
+            self._touch(self._place_of_piece(name, label))
+            return True
+        return False
+
     def add_piece(self, name: str, label: str, content: bytes) -> None:
         """Keep a version or a range of a file. Raises `StorageUnavailable` if the disk cannot take it."""
-        with self._writing(self._place(name, _digest(label) + _PIECE)) as file:
+        with self._writing(self._place_of_piece(name, label)) as file:
             file.write(content)
 
     def forget(self, *names: str) -> None:
@@ -143,6 +150,9 @@ class FileCache:
 
     def _place(self, name: str, suffix: str = "") -> Path:
         return self._directory() / f"{_digest(name)}-{suffix or name.rpartition('/')[2]}"
+
+    def _place_of_piece(self, name: str, label: str) -> Path:
+        return self._place(name, _digest(label) + _PIECE)
 
     def _directory(self) -> Path:
         parent = self._key and os.environ.get(_PARENT)

@@ -88,6 +88,7 @@ class Scene:
         with suppress(OSError, KeyError):
             rows = json.loads(get(f"http://127.0.0.1:{self.port}/api/overview").text)["flags"]
             assert not TROUBLE.search(str(rows)), rows
+            assert "was replaced" not in str(rows), rows
             return [row["status"] for row in rows]
         return []
 

@@ -24,7 +24,7 @@ from sinks.storage.file_cache import IN_USE_S, FileCache, cache_of
 from sinks.views import connect
 from tests.faulty_store import FaultyStore, faulty_store
 from tests.pipeline.lab import Lab, exposure
-from tests.sinks.compacting import copy_lake, lab_with_small_files
+from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.threads import race
 
 
@@ -229,6 +229,16 @@ def test_a_small_table_file_is_fetched_once_for_all_queries(store: FaultyStore, 
             assert connection.table("facts").select(column).fetchall()
         requests = store.requests.total()
     assert 0 < requests <= len(open_storage(bucket_lake).list("tables/facts"))
+
+
+def test_queries_of_a_flag_keep_their_snapshot_through_a_compaction(bucket_lake):
+    lab, storage = lab_with_small_files(), open_storage(bucket_lake)
+    copy_lake(lab.storage, storage)
+    small = set(storage.list("tables/facts"))
+    with closing(connect(bucket_lake, flag=lab.rows("facts")[0]["flag_key"], flag_views=False)) as connection:
+        compact_lake(storage)
+        assert small - set(storage.list("tables/facts"))
+        assert len(connection.sql("SELECT unit_id FROM facts").fetchall()) == len(lab.rows("facts"))
 
 
 def test_a_large_file_is_read_by_range(store: FaultyStore, bucket_lake: str) -> None:

@@ -16,7 +16,8 @@ from pipeline.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.compaction import FEWEST
 from sinks.storage import LocalStorage
-from sinks.views import TRIES, connect
+from sinks.query.retries import TRIES
+from sinks.views import connect
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import copy_lake, lab_with_small_files
 
@@ -61,7 +62,7 @@ def moving(tmp_path: Path, lake: Path, monkeypatch: pytest.MonkeyPatch) -> Calla
         return connection
 
     monkeypatch.setattr(cli.query.cli, "connect", connect_to_it)
-    monkeypatch.setattr(cli.query.cli, "PAUSE_S", 0)
+    monkeypatch.setattr("sinks.query.retries.PAUSE_S", 0)
 
     def files(times: int) -> str:
         nonlocal left
@@ -72,10 +73,11 @@ def moving(tmp_path: Path, lake: Path, monkeypatch: pytest.MonkeyPatch) -> Calla
 
 
 def test_a_query_whose_files_were_replaced_is_run_again(lake: Path, moving: Callable[[int], str]) -> None:
-    assert values(lake, f"SELECT count(move(a)) FROM {moving(TRIES - 1)}") == ["500"]  # noqa: S608 - ours
+    assert values(lake, f"SELECT count(move(a)) FROM {moving(2 * TRIES)}") == ["500"]  # noqa: S608 - ours
 
 
-def test_a_query_whose_files_are_replaced_each_time_is_an_error(lake: Path, moving: Callable[[int], str]) -> None:
+def test_a_query_whose_files_are_replaced_for_too_long_is_an_error(lake, moving, monkeypatch):
+    monkeypatch.setattr("sinks.query.retries.PATIENCE_S", 0)
     with pytest.raises(
         EvidenceError, match=r"No such file.*; table files were merged while the query ran, run it again"
     ):
