@@ -141,7 +141,7 @@ def small_test_errors(quantile: float | None, calls: int, units: Both[int], expe
 
 
 def _print_small_tests(experiments: int) -> None:
-    sizes = [Both(30, 30), Both(570, 30), Both(60, 60), Both(100, 100), Both(1_900, 100)]
+    sizes = [Both(30, 30), Both(570, 30), Both(80, 80), Both(1_520, 80), Both(100, 100)]
     kinds = {"mean": (None, 1), "median": (0.5, 1), "p95": (0.95, 1), "p95 of 25 calls per unit": (0.95, 25)}
     print(f"| false verdict, false pass | {' | '.join(f'{control} : {candidate}' for control, candidate in sizes)} |")
     print("|---|" + "---:|" * len(sizes))

@@ -14,8 +14,8 @@ MANY: Final = 100
 ROUTE_SAMPLE: Final = 20
 """Units that show which route runs. A wrong route affects nearly all units, so few are enough."""
 
-VALUES_IN_TAIL: Final = 5
-"""Values beyond a quantile that it takes to bound it. With fewer, its upper limit is the maximum."""
+VALUES_IN_TAIL: Final = 4
+"""Values beyond a quantile that it takes to bound it. Then all values are below it in under 2% of samples."""
 
 DOMINANT_SHARE: Final = 0.05
 """Of a variation's units, calls or total. A verdict must also hold without a customer or unit that has more."""

@@ -182,6 +182,9 @@ class TrialReader:
 
 def units_per_day(group: Group, entered: Span) -> float:
     """Return how many units have come per day lately, given the span in which units could enter."""
+    latest = group.rows_in(_last_third(entered))
+    if latest.stop == latest.start:  # all have entered, and only return
+        return 0.0
     span = entered.within(Span(entered.until - LATELY, ALWAYS.until))
     rows = group.rows_in(span)
     return float((rows.stop - rows.start) * DAY / span.length) if span.length > 1 else 0.0
@@ -215,8 +218,12 @@ def _arrivals(others: Cohort, assigned: Cohort) -> float | None:
     span = entry_span(assigned.groups)
     if span is None:
         return None
-    lately = Span(span.until - min(span.length // 3 + 1, LATELY), span.until)
+    lately = _last_third(span)
     new, units = (
         sum(len(group.entered_at[group.rows_in(lately)]) for group in each.groups) for each in (others, assigned)
     )
     return new / units
+
+
+def _last_third(span: Span) -> Span:
+    return Span(span.until - min(span.length // 3 + 1, LATELY), span.until)

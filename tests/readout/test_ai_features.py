@@ -163,10 +163,11 @@ def test_a_chosen_value_has_one_verdict_as_a_mean_and_as_a_ratio(start, buying, 
     assert "The figures for ratio are of the units that have a value" in said(result)
 
 
-def test_no_date_is_forecast_once_all_accounts_have_entered(start):
+@pytest.mark.parametrize("days", [3, 10])
+def test_no_date_is_forecast_once_all_accounts_have_entered(start, days):
     play = start()
     for day, unit, variation in play.units(0, 1, 40):
-        for later in range(10):
+        for later in range(days):
             play.call(day + later, unit, variation)
     result = play.read()
     assert (row(result).verdict, row(result).ready_at, result.needed.ready_at) == ("too_few", None, None)

@@ -15,8 +15,8 @@ from contracts.errors import DamagedFile, EvidenceError
 from pipeline.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.compaction import FEWEST
-from sinks.storage import LocalStorage
 from sinks.query.retries import TRIES
+from sinks.storage import LocalStorage
 from sinks.views import connect
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import copy_lake, lab_with_small_files
