@@ -40,7 +40,7 @@ def main() -> None:
 def _compare_sizes(testbed: Testbed, users: int, start: Usage) -> None:
     print("| backlog | events | CPU µs per event | peak MB |\n|---|---:|---:|---:|", flush=True)
     for count in (users, 10 * users):
-        backlog = _publish(testbed, f"users{count}", fortnight(count))
+        backlog = _publish(testbed, f"users{count}", fortnight(count, "IDs and traces"))
         [usage] = _work(testbed, backlog)
         cost = (usage.cpu - start.cpu) / backlog.events * 1e6
         print(f"| {count:,} users | {backlog.events:,} | {cost:.1f} | {usage.peak / 1e6:,.0f} |", flush=True)

@@ -70,6 +70,7 @@ def _measure(deployment, minio, options):
             time.sleep(120)
             overview = f"http://127.0.0.1:{port}/api/overview"
             until(lambda: "pending" not in get(overview).text or time.sleep(5), 1_800, "the first readouts")
+            until(lambda: _is_idle(processes.running["respond"]), 1_800, "the responder's first readouts")
             before, began = _usage(processes, minio), time.monotonic()
             for _ in range(options.minutes):
                 assert get(f"http://127.0.0.1:{port}/").status == 200
@@ -77,6 +78,15 @@ def _measure(deployment, minio, options):
             processes.check()
             minutes = (time.monotonic() - began) / 60
             return {name: (total - before[name]) / minutes for name, total in _usage(processes, minio).items()}
+
+
+def _is_idle(responder):
+    """Return whether the responder has no child process for five seconds."""
+    for _ in range(10):
+        if any(file.read_text() for file in Path(f"/proc/{responder.pid}/task").glob("*/children")):
+            return False
+        time.sleep(0.5)
+    return True
 
 
 def _usage(processes, minio):
