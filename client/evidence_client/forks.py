@@ -1,4 +1,4 @@
-"""Resets objects in forked child processes, where no other thread runs and locks may stay locked."""
+"""Prepares objects for forks: in the child no other thread runs, and a lock that one held stays locked."""
 
 import os
 from typing import Protocol
@@ -12,12 +12,30 @@ class Forked(Protocol):
         """Reset the object; called in the child before anything else."""
 
 
+class Starting(Protocol):
+    """Something whose start takes locks that a child cannot reset."""
+
+    def before_fork(self) -> None:
+        """Wait until a start that is under way has ended; called in the parent."""
+
+
 _living: "WeakSet[Forked]" = WeakSet()
+_awaited: "WeakSet[Starting]" = WeakSet()
 
 
 def renew_in_children(forked: Forked) -> None:
     """Reset the object in every child that this process forks."""
     _living.add(forked)
+
+
+def await_before_forks(starting: Starting) -> None:
+    """Make every fork of this process wait for the object's start."""
+    _awaited.add(starting)
+
+
+def _await() -> None:
+    for starting in list(_awaited):
+        starting.before_fork()
 
 
 def _renew() -> None:
@@ -26,4 +44,4 @@ def _renew() -> None:
 
 
 if hasattr(os, "register_at_fork"):  # Windows does not fork
-    os.register_at_fork(after_in_child=_renew)
+    os.register_at_fork(before=_await, after_in_child=_renew)

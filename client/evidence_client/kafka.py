@@ -18,7 +18,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import Message as Record
 
 from evidence_client.events import Kind, Message
-from evidence_client.forks import renew_in_children
+from evidence_client.forks import await_before_forks, renew_in_children
 from evidence_client.publisher import REPORT_S, Counts, DropReason, Ledger, Loss, Publisher, SkipReason
 
 log = logging.getLogger("evidence_client")
@@ -28,6 +28,7 @@ TOPICS: Final[Mapping[Kind, str]] = {"exposure": "exposures", "outcome": "outcom
 
 LOG_S: Final = 10.0  # between two log lines of librdkafka, which writes several a second while brokers are down
 LOOK_S: Final = 0.01  # between two looks at whether the queue is empty
+START_S: Final = 2.0  # how long after the first event a fork waits for brokers that do not answer
 END_S: Final = 1.0  # how long closing may take beyond its timeout
 
 BROKERS: Final = ("bootstrap.servers", "metadata.broker.list")
@@ -88,6 +89,8 @@ class KafkaPublisher(Publisher):
     `counts()` is exact at any instant, also during an outage.
     """
 
+    _first_at: float | None  # when this process queued its first event
+
     def __init__(  # noqa: PLR0913  # few services name more than the first
         self,
         configuration: Mapping[str, Any],
@@ -117,12 +120,14 @@ class KafkaPublisher(Publisher):
         self._exit_timeout = exit_timeout
         self._closed = False
         self._begin()
+        await_before_forks(self)
         renew_in_children(self)
         atexit.register(self.close, exit_timeout)
 
     def publish(self, message: Message) -> bool:
         with self._lock:  # so that no event is queued after STOP
             if not self._closed and self._ledger.admit(message.size):
+                self._first_at = self._first_at or time.monotonic()
                 self._queue.put(message)
                 self._start()
                 return True
@@ -170,6 +175,15 @@ class KafkaPublisher(Publisher):
         counts = self.counts()
         return counts.queued + counts.dropped.get("unsent", 0)
 
+    def before_fork(self) -> None:
+        """Wait for the first acknowledgement.
+
+        As librdkafka's threads start and connect, they take locks of OpenSSL and of the resolver. A child that inherits
+        one of these locked can never send.
+        """
+        while self._first_at and not self.counts().acknowledged and time.monotonic() < self._first_at + START_S:
+            time.sleep(LOOK_S)
+
     def after_fork(self) -> None:
         """Start with an empty queue in a forked child; the parent sends its own events."""
         self._ledger.reset()
@@ -179,6 +193,7 @@ class KafkaPublisher(Publisher):
         self._lock = threading.RLock()  # re-entrant: a signal handler or a finaliser may publish
         self._queue: SimpleQueue[Item] = SimpleQueue()
         self._thread: threading.Thread | None = None
+        self._first_at = None
 
     def _wake(self) -> None:
         """Make the thread report what was lost or skipped; after `close`, report it here."""
