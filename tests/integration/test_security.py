@@ -3,6 +3,7 @@
 import re
 import ssl
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -95,14 +96,26 @@ def test_both_clients_reject_another_authority_as_a_tls_failure(apache: ApacheKa
         await_brokers(settings.librdkafka())
 
 
-def _by_token(broker: ApacheKafka) -> dict[str, Any]:
-    """Return settings with tokens that expire, and end their connections, while a worker runs."""
+def _by_token(broker: ApacheKafka, life_s: int = 600) -> dict[str, Any]:
     return {
         "kafka_security_protocol": "SASL_SSL",
         "kafka_sasl_mechanism": "OAUTHBEARER",
-        "kafka_token_command": f"{sys.executable} {unsecured_token.__file__} 3",
+        "kafka_token_command": f"{sys.executable} {unsecured_token.__file__} {life_s}",
         "kafka_ssl_ca": broker.certificates.ca,
     }
+
+
+def test_a_worker_outlives_its_token(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
+    """The broker ends a connection when its token expires."""
+    life_s = 16  # a token is used until a quarter of this is left, and a busy machine needs seconds to log in
+    deployment = deploy(apache.secure, **_by_token(apache, life_s))
+    with deployment.worker() as worker:
+        deployment.publish(pair("u1", 0))
+        worker.until(lambda: deployment.passed() == 2, "the first records")
+        time.sleep(life_s)
+        deployment.publish([*pair("u2", 0), exposure("u3", 0, eventId=[7])])
+        worker.until(lambda: deployment.passed() == 5, "the records after the token's end")
+    assert [letter.reason for letter in deployment.letters()] == ["schema_violation"]
 
 
 @pytest.mark.parametrize(
