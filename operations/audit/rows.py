@@ -2,7 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
+from operator import attrgetter, itemgetter
+from sys import intern
 from typing import Any, Final, assert_never
 
 from contracts.flags import Contract, Metric
@@ -11,6 +12,15 @@ from contracts.route_settings import read_settings, step_models
 
 TableRow = dict[str, Any]
 """A row of a table of the lake, by column."""
+
+ROUNDING: Final = 1e-9  # sums in another order differ in their last digits
+
+fact_key: Final = itemgetter("flag_key", "unit_id", "variation", "window_start")
+
+
+def position(row: TableRow) -> tuple[str, int]:
+    """Return the topic and offset of an event's row."""
+    return intern(row["topic"]), row["offset"]
 
 
 @dataclass(slots=True)

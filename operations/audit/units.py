@@ -5,32 +5,27 @@ import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import chain, groupby, pairwise
+from itertools import groupby, pairwise
 from operator import itemgetter
 from sys import intern
 from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.fates import MARKS
 from contracts.flags import Contract
 from contracts.times import format_time
+from operations.audit import former
 from operations.audit.join import FlagClose, Start, closes_of, join
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import Report
-from operations.audit.rows import AuditedEvent, TableRow
+from operations.audit.rows import ROUNDING, AuditedEvent, TableRow, fact_key, position
 from operations.audit.scratch import Scratch
 from sinks.committing.manifest import Close, Horizon, Manifest
 
-
-def _position(row: TableRow) -> tuple[str, int]:
-    return intern(row["topic"]), row["offset"]
-
-
 _KEYS: Final[Mapping[str, Callable[[TableRow], tuple[Any, ...]]]] = {
-    "facts": itemgetter("flag_key", "unit_id", "variation", "window_start"),
-    "events": _position,
-    "unjoined": _position,
+    "facts": fact_key,
+    "events": position,
+    "unjoined": position,
 }
 """The tables that are compared, and what no two rows of each share."""
 
@@ -44,7 +39,6 @@ _QUERIES: Final = {
     "unjoined": "SELECT * EXCLUDE (generation) FROM unjoined",
 }
 _PSEUDONYM: Final = re.compile(r"forgotten-[0-9a-f]{32}")  # replaces a forgotten ID in the rows of other units
-_ROUNDING: Final = 1e-9  # sums in another order differ in their last digits
 _LONGEST: Final = 80  # characters of a value in an example
 
 
@@ -115,22 +109,22 @@ def compare_units(
         has_grown = len({close.reach for close in closes if close.reach}) > 1
         for _, found in units:
             named = {
-                _position(row): intern(row["contract_version"])
+                position(row): intern(row["contract_version"])
                 for table in ("events", "unjoined", "segments")
                 for row in found[table]
             }
             if found["removed_units"] or any(offset < starts.get(topic, 0) for topic, offset in named):
                 report.count("facts", "units left out")
                 continue
-            _allow_former_numbers(found)
+            former.allow_numbers(found)
             joined, still_open = join(
                 history.arrivals(found.pop("records"), named), closes, history.contracts, partition
             )
             if has_grown:  # a close may have deleted a window that only the longer reach finds
                 joined.unjoined, found["unjoined"] = map(_as_outside_window, (joined.unjoined, found["unjoined"]))
-            _allow_former_drift(joined.facts, joined.events, found["facts"], history.contracts)
-            _allow_former_order(joined.facts, joined.events, found["facts"], history.contracts)
-            _allow_former_shares(joined.facts, joined.events, found["facts"], history.contracts)
+            former.allow_drift(joined.facts, joined.events, found["facts"], history.contracts)
+            former.allow_order(joined.facts, joined.events, found["facts"], history.contracts)
+            former.allow_shares(joined.facts, joined.events, found["facts"], history.contracts)
             for table in _KEYS:
                 expected, rows_found = (
                     history.kept(flag_key, table, some) for some in (getattr(joined, table), found[table])
@@ -181,84 +175,6 @@ def _plain(column: pa.Array) -> list[Any]:
     return column.to_pylist()  # type: ignore[no-any-return]
 
 
-def _allow_former_drift(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
-) -> None:
-    """Expect `route_drift` where a release before 0.2.0 set it for another spelling of the planned model."""
-    marked = {_KEYS["facts"](row) for row in stored if "route_drift" in row["flags"]}
-    for fact in facts:
-        if _KEYS["facts"](fact) not in marked:
-            continue
-        planned = contracts[fact["contract_version"]].variations[fact["variation"]].model_route
-        window = (fact["variation"], fact["window_start"])
-        reported = {row["model_route"] for row in events if (row["variation"], row["window_start"]) == window}
-        if planned is not None and reported - {None, planned}:
-            fact["flags"] = sorted({*fact["flags"], "route_drift"}, key=MARKS.index)
-            fact["clean"] = False
-
-
-def _allow_former_order(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
-) -> None:
-    """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
-    stored_metrics = {_KEYS["facts"](row): row["metrics"] for row in stored}
-    for fact in facts:
-        found = stored_metrics.get(_KEYS["facts"](fact))
-        if found is None or found == fact["metrics"]:
-            continue
-        window = (fact["variation"], fact["window_start"], "outcome")
-        for metric in contracts[fact["contract_version"]].fact_metrics:
-            if metric.aggregate not in {"first", "last"} or found.get(metric.name) == fact["metrics"].get(metric.name):
-                continue
-            outcomes = (row for row in events if (row["variation"], row["window_start"], row["kind"]) == window)
-            values = [
-                row["values"][metric.field]
-                for row in outcomes
-                if row["event"] == metric.event and metric.field in row["values"] and not row["mismatched"]
-                if row["event_time"] < fact["window_start"] + metric.window_us
-            ]
-            if values:
-                former = values[0] if metric.aggregate == "first" else values[-1]
-                if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
-                    fact["metrics"][metric.name] = found[metric.name]
-
-
-def _allow_former_numbers(found: Mapping[str, Any]) -> None:
-    """Expect only the number of a text such as "1.10" where a release before 0.4.0 has not kept its spelling."""
-    spelled = {
-        (event.topic, event.offset): event
-        for event in found["records"]
-        if event.attributes and not event.attributes.keys().isdisjoint(event.values)
-    }
-    for row in chain(found["events"], found["unjoined"]) if spelled else ():
-        if event := spelled.get(_position(row)):
-            lost = event.values.keys() - (row["attributes"] or {}).keys()
-            event.attributes = {name: text for name, text in event.attributes.items() if name not in lost}
-
-
-def _allow_former_shares(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
-) -> None:
-    """Expect the proportion of calls of releases before 0.4.0, in which a -1 cancelled a yes."""
-    stored_metrics = {_KEYS["facts"](row): row["metrics"] for row in stored}
-    for fact in facts:
-        found = stored_metrics.get(_KEYS["facts"](fact)) or {}
-        window = (fact["variation"], fact["window_start"], "outcome")
-        for metric in contracts[fact["contract_version"]].fact_metrics if found != fact["metrics"] else ():
-            if not (metric.per_call and metric.kind == "proportion" and metric.name in found):
-                continue
-            values = [
-                row["values"][metric.field]
-                for row in events
-                if (row["variation"], row["window_start"], row["kind"]) == window and not row["mismatched"]
-                if row["event"] == metric.event and metric.field in row["values"]
-                if metric.least_age <= row["event_time"] - fact["window_start"] < metric.window_us
-                if all(condition.holds(row["attributes"], row["values"]) for condition in metric.where)
-            ]
-            if values and abs(found[metric.name] - min(max(sum(values) / len(values), 0), 1)) < _ROUNDING:
-                fact["metrics"][metric.name] = found[metric.name]
-
-
 def _compare(table: str, expected: RowList, found: Iterable[TableRow], partition: int, report: Report) -> None:
     """Compare the rows of one unit in one table."""
     key_of = _KEYS[table]
@@ -286,7 +202,7 @@ def _differences(row: TableRow, right: TableRow) -> Iterator[str]:
             continue
         if name == "metrics" and found.keys() == expected.keys():
             is_right = all(
-                math.isclose(found[each], expected[each], rel_tol=_ROUNDING, abs_tol=_ROUNDING) for each in found
+                math.isclose(found[each], expected[each], rel_tol=ROUNDING, abs_tol=ROUNDING) for each in found
             )
         else:
             is_right = found == expected

@@ -1,0 +1,88 @@
+"""What earlier releases computed differently: where the lake has their result, the audit expects it too."""
+
+from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import Any
+
+from contracts.fates import MARKS
+from contracts.flags import Contract
+from operations.audit.packed_rows import RowList
+from operations.audit.rows import ROUNDING, TableRow, fact_key, position
+
+
+def allow_drift(
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Expect `route_drift` where a release before 0.2.0 set it for another spelling of the planned model."""
+    marked = {fact_key(row) for row in stored if "route_drift" in row["flags"]}
+    for fact in facts:
+        if fact_key(fact) not in marked:
+            continue
+        planned = contracts[fact["contract_version"]].variations[fact["variation"]].model_route
+        window = (fact["variation"], fact["window_start"])
+        reported = {row["model_route"] for row in events if (row["variation"], row["window_start"]) == window}
+        if planned is not None and reported - {None, planned}:
+            fact["flags"] = sorted({*fact["flags"], "route_drift"}, key=MARKS.index)
+            fact["clean"] = False
+
+
+def allow_order(
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Expect the `first` or `last` value of releases before 0.3.0, which ordered outcomes of one time by bytes."""
+    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
+    for fact in facts:
+        found = stored_metrics.get(fact_key(fact))
+        if found is None or found == fact["metrics"]:
+            continue
+        window = (fact["variation"], fact["window_start"], "outcome")
+        for metric in contracts[fact["contract_version"]].fact_metrics:
+            if metric.aggregate not in {"first", "last"} or found.get(metric.name) == fact["metrics"].get(metric.name):
+                continue
+            outcomes = (row for row in events if (row["variation"], row["window_start"], row["kind"]) == window)
+            values = [
+                row["values"][metric.field]
+                for row in outcomes
+                if row["event"] == metric.event and metric.field in row["values"] and not row["mismatched"]
+                if row["event_time"] < fact["window_start"] + metric.window_us
+            ]
+            if values:
+                former = values[0] if metric.aggregate == "first" else values[-1]
+                if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
+                    fact["metrics"][metric.name] = found[metric.name]
+
+
+def allow_numbers(found: Mapping[str, Any]) -> None:
+    """Expect only the number of a text such as "1.10" where a release before 0.4.0 has not kept its spelling."""
+    spelled = {
+        (event.topic, event.offset): event
+        for event in found["records"]
+        if event.attributes and not event.attributes.keys().isdisjoint(event.values)
+    }
+    for row in chain(found["events"], found["unjoined"]) if spelled else ():
+        if event := spelled.get(position(row)):
+            lost = event.values.keys() - (row["attributes"] or {}).keys()
+            event.attributes = {name: text for name, text in event.attributes.items() if name not in lost}
+
+
+def allow_shares(
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Expect the proportion of calls of releases before 0.4.0, in which a -1 cancelled a yes."""
+    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
+    for fact in facts:
+        found = stored_metrics.get(fact_key(fact)) or {}
+        window = (fact["variation"], fact["window_start"], "outcome")
+        for metric in contracts[fact["contract_version"]].fact_metrics if found != fact["metrics"] else ():
+            if not (metric.per_call and metric.kind == "proportion" and metric.name in found):
+                continue
+            values = [
+                row["values"][metric.field]
+                for row in events
+                if (row["variation"], row["window_start"], row["kind"]) == window and not row["mismatched"]
+                if row["event"] == metric.event and metric.field in row["values"]
+                if metric.least_age <= row["event_time"] - fact["window_start"] < metric.window_us
+                if all(condition.holds(row["attributes"], row["values"]) for condition in metric.where)
+            ]
+            if values and abs(found[metric.name] - min(max(sum(values) / len(values), 0), 1)) < ROUNDING:
+                fact["metrics"][metric.name] = found[metric.name]
