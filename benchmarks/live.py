@@ -31,6 +31,7 @@ HEAD: Final = """\
 
 _WARM_UP_S: Final = 20.0
 _SIGNAL_S: Final = 10.0  # how long to wait for a signal
+_AUDIT_S: Final = 1_800.0
 _QUEUED: Final = 50_000
 _EVENTS_PER_GUARDRAIL: Final = 50_000
 
@@ -108,7 +109,7 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
         service.producer.flush(30)
         os.kill(child_of(worker.processes[0].pid), signal.SIGTERM)
         [usage] = worker.wait()
-        audit = run(worker.settings, "verify")
+        audit = run(worker.settings, "verify", timeout_s=_AUDIT_S)
 
     share = ours / seconds
     ratio = f"{ours / theirs:.2f}" if theirs else ""

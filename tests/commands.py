@@ -27,7 +27,9 @@ def environment(settings: Settings) -> dict[str, str]:
     return {name: _text(name, value) for name, value in values.items() if value is not None}
 
 
-def run(variables: Mapping[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
+def run(
+    variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
+) -> subprocess.CompletedProcess[str]:
     """Run a command and wait until it ends."""
     return subprocess.run(
         [*EVIDENCE, *arguments],
@@ -35,7 +37,7 @@ def run(variables: Mapping[str, str], *arguments: str) -> subprocess.CompletedPr
         capture_output=True,
         text=True,
         check=False,
-        timeout=TIMEOUT_S,
+        timeout=timeout_s,
     )
 
 
