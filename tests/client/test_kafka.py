@@ -457,19 +457,19 @@ def test_children_of_multiprocessing_send_their_events_at_exit(topics: Topics) -
     assert numbers(topics, 101) == [0, *range(1_000, 1_050), *range(2_000, 2_050)]
 
 
-@pytest.mark.parametrize(("has_broker", "acknowledged"), [(True, 1), (False, 0)])
-def test_a_fork_waits_until_the_producer_has_started(topics: Topics, has_broker: bool, acknowledged: int) -> None:
+@pytest.mark.parametrize("acknowledged", [1, 0], ids=["broker", "no broker"])
+def test_a_fork_waits_until_the_producer_has_started(topics: Topics, acknowledged: int) -> None:
     """Its starting threads hold locks, which a child would inherit."""
     program = f"""
         import logging, evidence_client.kafka
         logging.disable()
-        evidence_client.kafka.START_S = {30 if has_broker else 0.2}
+        evidence_client.kafka.START_S = {30 if acknowledged else 0.2}
         publisher.publish(message(0))
         if not os.fork():
             os._exit(0)
         print(publisher.counts().acknowledged)
     """
-    if not has_broker:
+    if not acknowledged:
         topics.bootstrap = NO_BROKER
     assert run_program(program, topics, exit_s=0) == f"{acknowledged}\n"
 
