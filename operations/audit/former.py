@@ -1,11 +1,11 @@
 """What earlier releases computed differently: where the lake has their result, the audit expects it too."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
 from contracts.fates import MARKS
-from contracts.flags import Contract
+from contracts.flags import Contract, Metric
 from operations.audit.packed_rows import RowList
 from operations.audit.rows import ROUNDING, TableRow, fact_key, position
 
@@ -35,17 +35,10 @@ def allow_order(
         found = stored_metrics.get(fact_key(fact))
         if found is None or found == fact["metrics"]:
             continue
-        window = (fact["variation"], fact["window_start"], "outcome")
         for metric in contracts[fact["contract_version"]].fact_metrics:
             if metric.aggregate not in {"first", "last"} or found.get(metric.name) == fact["metrics"].get(metric.name):
                 continue
-            outcomes = (row for row in events if (row["variation"], row["window_start"], row["kind"]) == window)
-            values = [
-                row["values"][metric.field]
-                for row in outcomes
-                if row["event"] == metric.event and metric.field in row["values"] and not row["mismatched"]
-                if row["event_time"] < fact["window_start"] + metric.window_us
-            ]
+            values = [row["values"][metric.field] for row in _outcomes(metric, fact, events)]
             if values:
                 former = values[0] if metric.aggregate == "first" else values[-1]
                 if found.get(metric.name) == (min(max(former, 0), 1) if metric.kind == "proportion" else former):
@@ -72,17 +65,26 @@ def allow_shares(
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
         found = stored_metrics.get(fact_key(fact)) or {}
-        window = (fact["variation"], fact["window_start"], "outcome")
         for metric in contracts[fact["contract_version"]].fact_metrics if found != fact["metrics"] else ():
             if not (metric.per_call and metric.kind == "proportion" and metric.name in found):
                 continue
-            values = [
-                row["values"][metric.field]
-                for row in events
-                if (row["variation"], row["window_start"], row["kind"]) == window and not row["mismatched"]
-                if row["event"] == metric.event and metric.field in row["values"]
-                if metric.least_age <= row["event_time"] - fact["window_start"] < metric.window_us
-                if all(condition.holds(row["attributes"], row["values"]) for condition in metric.where)
-            ]
+            outcomes = _outcomes(metric, fact, events)
+            values = [row["values"][metric.field] for row in outcomes if _counts(metric, row)]
             if values and abs(found[metric.name] - min(max(sum(values) / len(values), 0), 1)) < ROUNDING:
                 fact["metrics"][metric.name] = found[metric.name]
+
+
+def _outcomes(metric: Metric, fact: TableRow, events: RowList) -> Iterator[TableRow]:
+    """Yield the fact's outcomes that have the metric's field, up to the end of the metric's window."""
+    window = (fact["variation"], fact["window_start"], "outcome")
+    for row in events:
+        is_of_fact = (row["variation"], row["window_start"], row["kind"]) == window and not row["mismatched"]
+        has_field = is_of_fact and row["event"] == metric.event and metric.field in row["values"]
+        if has_field and row["event_time"] < fact["window_start"] + metric.window_us:
+            yield row
+
+
+def _counts(metric: Metric, outcome: TableRow) -> bool:
+    """Return whether an outcome meets the metric's `after` and `where`."""
+    is_old_enough = outcome["event_time"] - outcome["window_start"] >= metric.least_age
+    return is_old_enough and all(each.holds(outcome["attributes"], outcome["values"]) for each in metric.where)
