@@ -18,6 +18,7 @@ COPY pipeline pipeline
 COPY readout readout
 COPY signals signals
 COPY sinks sinks
+COPY unit_metrics unit_metrics
 RUN /opt/build/bin/python -m hatchling build --target wheel --directory /wheels \
     && /opt/evidence/bin/pip install --no-cache-dir --no-deps --no-index /wheels/*.whl
 

@@ -18,7 +18,7 @@ from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.signal import Scope
 from sinks.formats.arrays import Booleans, Integers
-from sinks.unit_values.observations import ANY_VARIATION, EXPOSED, HASHES, Floats, Observations, together
+from unit_metrics.unit_values.observations import ANY_VARIATION, EXPOSED, HASHES, Floats, Observations, together
 
 MetricName = Literal["solved", "cost", "latency"]
 

@@ -25,8 +25,8 @@ from readout.observed import Sample
 from readout.observing.samples import sample_of
 from readout.result import GOOD, Verdict
 from readout.statistics import Budget
-from sinks.population.cohort import Both
-from sinks.population.values import Values
+from unit_metrics.population.cohort import Both
+from unit_metrics.population.values import Values
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
 BUDGET: Final = Budget(candidates=1, metrics=5, tuned_to=5_000, has_planned_end=True)

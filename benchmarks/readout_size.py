@@ -26,7 +26,7 @@ from benchmarks.returning_users import fill_with_users
 from contracts.durations import DAY
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
-from sinks.views import connect
+from unit_metrics.views import connect
 
 _PLAIN_QUERY: Final = """
     -- The chat product's three metrics, without periods, segments, checks or intervals.

@@ -18,8 +18,8 @@ from signals.statistics.silence import find_silence
 from signals.statistics.spans import Means, Shares
 from signals.statistics.threshold_test import ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
-from sinks.unit_values.observations import EXPOSED, Observations, together
 from tests.signals.traffic import contract_with
+from unit_metrics.unit_values.observations import EXPOSED, Observations, together
 
 Values = npt.NDArray[np.float64]
 Steps = npt.NDArray[np.int64]

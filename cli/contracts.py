@@ -205,7 +205,7 @@ def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[
 
 def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFinding]:
     """Yield the tables of metrics that cannot be read from here."""
-    from sinks.warehouse.rows import rows_of  # noqa: PLC0415 - loads DuckDB
+    from unit_metrics.warehouse.rows import rows_of  # noqa: PLC0415 - loads DuckDB
 
     for contract in contracts:
         for metric in contract.all_metrics:

@@ -18,13 +18,13 @@ from rich.text import Text
 from cli.console import Exit, JsonOption, print_table, say, shown_progress, typed
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
 from contracts.text import safe
+from operations.erasure import Erasure
 from operations.forgetting import Copies, await_workers, copies_outside, source_topics
 from pipeline.clock import Clock
 from pipeline.read.topic_checks import Topic
 from pipeline.read.topics import describe_topics
 from pipeline.settings import load
-from sinks.files.ids import read_ids
-from sinks.maintenance.erasure import Erasure
+from unit_metrics.files.ids import read_ids
 
 _MOST_SHOWN: Final = 20  # of a list; --json has all
 

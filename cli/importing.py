@@ -16,7 +16,7 @@ from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoi
 from operations.importing.job import Dialogue, Import, ImportRequest, ImportResult
 from operations.memory import without_collector
 from pipeline.settings import load
-from sinks.files.cells import DateOrder
+from unit_metrics.files.cells import DateOrder
 
 _SHOWN: Final = 20
 

@@ -1,7 +1,7 @@
 """The values by which the relay says that an outcome replaces another one, or lacks a number.
 
 They travel among the outcome's own values, so the join and the lake's format do not know them. The view
-`source.current_unit_events` in `sinks/query/views.sql` applies them.
+`source.current_unit_events` in `unit_metrics/query/views.sql` applies them.
 """
 
 from typing import Final

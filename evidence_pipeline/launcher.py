@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = str(Path(__file__).parents[1])
-PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks")
+PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks", "unit_metrics")
 
 
 def command() -> None:

@@ -29,9 +29,9 @@ from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake
 from sinks.committing.manifest import Manifest
-from sinks.query.snapshot import Selection
+from sinks.snapshot import Selection
 from sinks.storage import Storage, open_storage
-from sinks.views import query_tables
+from unit_metrics.views import query_tables
 
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""

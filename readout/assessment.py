@@ -22,7 +22,7 @@ from readout.rows import metric_row, segment_row
 from readout.statistics import Budget, Level
 from readout.thresholds import DAY_TOLERANCE, SOURCE_DELAY, UNRELAYED_SHARE
 from readout.verdicts import Circumstances, Judgement, judge
-from sinks.population.cohort import Both
+from unit_metrics.population.cohort import Both
 
 _LARGEST: Final = 1e60
 

@@ -13,7 +13,7 @@ from readout.responses import among_respondents
 from readout.shortfalls import Shortfall, find_shortfalls
 from readout.statistics import Effect, Interval, Level, effect_of, mean_reaches, quantile_reach
 from readout.thresholds import LEAST_CONTRAST, VALUES_IN_TAIL
-from sinks.population.cohort import Both
+from unit_metrics.population.cohort import Both
 
 Finding = Literal["worse", "open", "as_good", "better"]
 """What an interval shows, in ascending order. `readout.verdicts` decides whether that can be believed."""

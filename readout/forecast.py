@@ -10,7 +10,7 @@ from readout.observed import MetricSeen, Observed
 from readout.plan import Design, units_to_show
 from readout.statistics import Budget, Level
 from readout.thresholds import FORECAST_DAYS, HOLIDAY, LEAST_CONTRAST
-from sinks.population.cohort import Both
+from unit_metrics.population.cohort import Both
 
 
 @dataclass(frozen=True, slots=True)

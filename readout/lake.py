@@ -1,4 +1,4 @@
-"""Reads from the lake what a readout is computed from. `sinks.population` selects the units."""
+"""Reads from the lake what a readout is computed from. `unit_metrics.population` selects the units."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -31,18 +31,18 @@ from signals.signal import Signal
 from signals.store import Review, SignalStore
 from sinks.committing.contract_store import Release, releases_of
 from sinks.imports import ImportFindings, import_findings
-from sinks.population.entries import Group
-from sinks.population.history import History
-from sinks.population.population import PHASE, Population
-from sinks.population.progress import Progress, no_progress
-from sinks.population.traces import worst_traces
-from sinks.population.traffic import ALWAYS, Span
-from sinks.query.session import configure_for_entries
-from sinks.query.snapshot import longest_window_of
 from sinks.relay_losses import RelayLosses, read_relay_losses
+from sinks.snapshot import longest_window_of
 from sinks.storage import location_of, open_storage
-from sinks.views import reading
-from sinks.warehouse.views import add_tables
+from unit_metrics.population.entries import Group
+from unit_metrics.population.history import History
+from unit_metrics.population.population import PHASE, Population
+from unit_metrics.population.progress import Progress, no_progress
+from unit_metrics.population.traces import worst_traces
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.query.session import configure_for_entries
+from unit_metrics.views import reading
+from unit_metrics.warehouse.views import add_tables
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,8 @@ from contracts.comparison import Arm
 from contracts.flags import Contract, Metric, Ratio, Role, Route
 from readout.result import ExperimentRow, GateResult, PeriodRow, Timeline, TraceRow
 from sinks.imports import ImportFindings
-from sinks.population.cohort import Both
-from sinks.population.history import Phase
+from unit_metrics.population.cohort import Both
+from unit_metrics.population.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
 """The recent traffic whose segments are compared too."""

@@ -6,8 +6,8 @@ from contracts.comparison import Arm
 from contracts.flags import Metric, Ratio
 from readout.observed import Pair, Sample
 from readout.thresholds import EXPECTED_SHARE, OWED_SHARE
-from sinks.population.cohort import Both
-from sinks.population.values import is_expense
+from unit_metrics.population.cohort import Both
+from unit_metrics.population.values import is_expense
 
 
 def is_chosen(metric: Metric | Ratio, rates: Both[float]) -> bool:

@@ -27,7 +27,7 @@ from readout.observed import (
 )
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
-from sinks.population.cohort import Both
+from unit_metrics.population.cohort import Both
 
 _FORMAT: Final = 3
 """Raised whenever earlier versions could not read the file."""

@@ -15,9 +15,9 @@ from readout.observed import Pair, Sample
 from readout.responses import is_chosen
 from readout.statistics import differ, uneven
 from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, EXPOSURE_GAP, MANY, OWED_SHARE, UNUSUAL
-from sinks.population.cohort import Both
-from sinks.population.values import is_expense
-from sinks.query.metrics import is_owed_per_request
+from unit_metrics.population.cohort import Both
+from unit_metrics.population.values import is_expense
+from unit_metrics.query.metrics import is_owed_per_request
 
 _ROUNDING: Final = 1e-9
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 from contracts.flags import Metric, Ratio
 from readout.observed import MetricSeen, Pair, Segment
-from sinks.population.cohort import Both, must_deliver
-from sinks.population.silences import has_stopped
+from unit_metrics.population.cohort import Both, must_deliver
+from unit_metrics.population.silences import has_stopped
 
 Silence = Segment | str
 """A segment, or the name of a scope of recent traffic."""

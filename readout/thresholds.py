@@ -1,6 +1,6 @@
 """The thresholds by which a readout decides, each with its reason. docs/readout.md lists them.
 
-Error rates are in `readout.statistics`. What finds periods, stops and gaps in the traffic is in `sinks.population`.
+Error rates are in `readout.statistics`. What finds periods, stops and gaps in the traffic is in `unit_metrics.population`.
 """
 
 from datetime import timedelta

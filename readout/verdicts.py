@@ -11,7 +11,7 @@ from readout.result import GOOD, Verdict
 from readout.shortfalls import Shortfall
 from readout.silences import Silence, find_silence
 from readout.thresholds import COMPLETE_SHARE, HIDDEN_MARGIN, LEAST_CONTRAST, MANY, VALUE_GAP
-from sinks.population.cohort import Both
+from unit_metrics.population.cohort import Both
 
 Ground = Literal[
     "guessed",

@@ -1,6 +1,6 @@
 """Rollback signals: the rules of flag files, evaluated on recent events.
 
-- `rules` has a detector for each kind of rule. It gets units' values from `sinks.unit_values`, and follows harm from
+- `rules` has a detector for each kind of rule. It gets units' values from `unit_metrics.unit_values`, and follows harm from
   beginning to end.
 - `statistics` has the tests that tell harm from chance.
 - `evaluation` reads new events from the lake in a worker, and runs the detectors when they are due.

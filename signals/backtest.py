@@ -26,13 +26,13 @@ from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake
 from sinks.formats.arrays import Integers
-from sinks.query.failures import explained
-from sinks.query.snapshot import take_snapshot
-from sinks.query.sql_text import literal, quoted
+from sinks.snapshot import take_snapshot
+from sinks.sql_text import literal, quoted
 from sinks.storage import open_storage
-from sinks.unit_values.observations import NEVER, Floats, Observations, together
-from sinks.views import connect
-from sinks.warehouse.observations import add_table_rows
+from unit_metrics.query.failures import explained
+from unit_metrics.unit_values.observations import NEVER, Floats, Observations, together
+from unit_metrics.views import connect
+from unit_metrics.warehouse.observations import add_table_rows
 
 Json = dict[str, Any]
 

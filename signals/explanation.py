@@ -11,8 +11,8 @@ from signals.rules.detector import Detector, wait_of
 from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import SevereIssue
 from signals.signal import Signal
-from sinks.query.sql_text import literal
-from sinks.views import reading
+from sinks.sql_text import literal
+from unit_metrics.views import reading
 
 _BEFORE: Final = 6  # windows before the signal that are shown
 _AFTER: Final = 2

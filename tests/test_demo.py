@@ -18,10 +18,10 @@ from operations.demo.traffic import RESOLVED
 from readout.lake import observe
 from readout.readout import readout
 from readout.result import FullReadout
-from sinks.views import connect
 from tests.installed import installed
 from tests.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
 from tests.readout.lakes import FLAG, Unit, written
+from unit_metrics.views import connect
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def demo(tmp_path_factory: pytest.TempPathFactory, embedded: str) -> tuple[Termi
     It runs from a wheel, for a user whose service has packages named like ours and who has settings of another cluster.
     """
     directory = tmp_path_factory.mktemp("demo")
-    for package in ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks"):
+    for package in ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks", "unit_metrics"):
         (directory / "service" / package).mkdir(parents=True)
         (directory / "service" / package / "__init__.py").write_text(f"raise ImportError('not our {package}')")
     others = {"EVIDENCE_BOOTSTRAP_SERVERS": "localhost:1", "EVIDENCE_GROUP": "somebody", "PYTHONPATH": "service"}

@@ -96,6 +96,7 @@ def test_wheel_holds_the_packages_and_their_sql(checkout: Path, tmp_path: Path) 
             "readout",
             "signals",
             "sinks",
+            "unit_metrics",
         )
         for path in (checkout / package).rglob("*")
         if path.is_file() and "__pycache__" not in path.parts

@@ -146,7 +146,18 @@ def test_files_named_in_the_readme_exist() -> None:
 
 def test_pages_that_the_product_names_exist() -> None:
     """Errors, alerts and comments name them."""
-    folders = ("cli", "contracts", "deploy", "examples", "monitoring", "pipeline", "readout", "signals", "sinks")
+    folders = (
+        "cli",
+        "contracts",
+        "deploy",
+        "examples",
+        "monitoring",
+        "pipeline",
+        "readout",
+        "signals",
+        "sinks",
+        "unit_metrics",
+    )
     files = [file for folder in folders for file in (ROOT / folder).rglob("*.*") if file.suffix != ".pyc"]
     named = {found for file in files for found in re.findall(r"docs/([\w-]+\.md)(?:#([\w-]+))?", file.read_text())}
     assert len(named) > 20

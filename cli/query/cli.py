@@ -16,11 +16,11 @@ from contracts.flags import load_contract
 from contracts.text import safe
 from contracts.times import format_time
 from pipeline.settings import Settings, load
-from sinks.query.failures import explained
-from sinks.query.read_only import check_read_only, lock
-from sinks.query.retries import Retries
-from sinks.views import connect
-from sinks.warehouse.views import problems
+from unit_metrics.query.failures import explained
+from unit_metrics.query.read_only import check_read_only, lock
+from unit_metrics.query.retries import Retries
+from unit_metrics.views import connect
+from unit_metrics.warehouse.views import problems
 
 
 def query(

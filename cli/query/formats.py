@@ -12,7 +12,7 @@ import pyarrow as pa
 from pyarrow import csv
 
 from contracts.text import safe, shortened
-from sinks.query.sql_text import literal
+from sinks.sql_text import literal
 
 Form = Literal["text", "csv", "json"]
 

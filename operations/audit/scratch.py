@@ -11,9 +11,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from sinks.formats import version_1
-from sinks.query.session import limit_memory
-from sinks.query.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.sql_text import literal, no_rows, parquet_rows, selected
 from sinks.storage.temporary import process_directory
+from unit_metrics.query.session import limit_memory
 
 _MEGABYTES: Final = 500  # of DuckDB, which sorts and joins larger tables on disk
 _ROWS_AT_ONCE: Final = 2_048

@@ -35,7 +35,7 @@ from sinks.formats.positions import POSITION
 from sinks.maintenance.mentions import possible_ids
 from sinks.maintenance.tombstones import Tombstones
 from sinks.storage import open_storage
-from sinks.views import reading
+from unit_metrics.views import reading
 
 Code = Literal[
     "send", "sent", "joined", "late", "removed", "superseded", "unjoined", "undecided", "truncated", "clock", "refused"

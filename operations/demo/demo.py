@@ -33,10 +33,10 @@ from operations.demo.traffic import RESOLVED, Message
 from pipeline.read import topics
 from pipeline.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.query.flag_views import view_name
-from sinks.query.sql_text import quoted
+from sinks.sql_text import quoted
 from sinks.storage import LocalStorage
-from sinks.views import connect
+from unit_metrics.query.flag_views import view_name
+from unit_metrics.views import connect
 
 EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 

@@ -15,9 +15,9 @@ from operations.doctor.findings import Detail, Finding, Result, Share
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import Facts
 from sinks.formats.arrays import Coded, times
-from sinks.unit_values.attempts import is_answered, is_set
-from sinks.unit_values.fallbacks import is_familiar
-from sinks.unit_values.observing import of_kind
+from unit_metrics.unit_values.attempts import is_answered, is_set
+from unit_metrics.unit_values.fallbacks import is_familiar
+from unit_metrics.unit_values.observing import of_kind
 
 NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
 ENOUGH: Final = 100  # exposures among which an attribute is missing only if it is never there

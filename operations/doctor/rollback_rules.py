@@ -22,9 +22,9 @@ from signals.rules.severe_issue import SevereIssue
 from signals.rules.thresholds import Threshold
 from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.formats.arrays import lookup
-from sinks.population.silences import SURELY_SOME, has_stopped
-from sinks.unit_values.observations import HASHES, Observations, hash_rows
-from sinks.unit_values.observing import of_kind
+from unit_metrics.population.silences import SURELY_SOME, has_stopped
+from unit_metrics.unit_values.observations import HASHES, Observations, hash_rows
+from unit_metrics.unit_values.observing import of_kind
 
 _FEWEST_UNITS: Final = 100
 """In a sample, before it shows how many units a rule has."""

@@ -24,7 +24,7 @@ from pipeline.decode.judge import fields_in, names_in
 from pipeline.join.preview import preview
 from pipeline.read.topic_reader import OffsetSpan, TopicReader
 from pipeline.settings import Settings
-from sinks.query.duplicates import find_duplicates
+from unit_metrics.query.duplicates import find_duplicates
 
 MOST_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY

@@ -12,8 +12,8 @@ from operations.gate.answers import Answer, Columns
 from operations.gate.inspect_logs import is_inspect_log, read_log
 from operations.gate.tables import read_table
 from readout.gate.results import Evaluation
-from sinks.files.listing import DataFile, find_files
-from sinks.files.text import cite
+from unit_metrics.files.listing import DataFile, find_files
+from unit_metrics.files.text import cite
 
 
 def read_evaluation(contract: Contract, arguments: Iterable[str], columns: Columns) -> Evaluation:

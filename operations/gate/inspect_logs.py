@@ -13,9 +13,9 @@ import cramjam
 
 from contracts.errors import UnreadableTable
 from operations.gate.answers import Answer, Columns
-from sinks.files.json_rows import is_json
-from sinks.files.listing import DataFile
-from sinks.files.text import cite, read_pieces
+from unit_metrics.files.json_rows import is_json
+from unit_metrics.files.listing import DataFile
+from unit_metrics.files.text import cite, read_pieces
 
 Json = Mapping[str, Any]
 

@@ -6,10 +6,10 @@ from typing import Final
 from contracts.errors import UnreadableTable
 from operations.gate.answers import Answer, Columns
 from operations.importing.columns import read_number
-from sinks.files.cells import ID
-from sinks.files.listing import DataFile
-from sinks.files.sheets import Column, Sheet, read_sheets, scratch_database
-from sinks.files.text import cite
+from unit_metrics.files.cells import ID
+from unit_metrics.files.listing import DataFile
+from unit_metrics.files.sheets import Column, Sheet, read_sheets, scratch_database
+from unit_metrics.files.text import cite
 
 _NO_ERROR: Final = "('', 'false', '0', '0.0', 'no', 'ok', '[]')"
 

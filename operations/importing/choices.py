@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple, Self, cast, get_args
 from contracts.conditions import Condition
 from contracts.errors import SettingsError
 from contracts.flag_files import Goal
-from sinks.files.cells import DateOrder
+from unit_metrics.files.cells import DateOrder
 
 ColumnRole = Literal["unit", "variation", "time", "model", "failed"]
 PerUnit = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]

@@ -13,11 +13,11 @@ from contracts.flag_files import Goal
 from operations.importing import names
 from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question
 from operations.importing.names import own_name, snake_case
-from sinks.files.cells import ID, NUMBER, TIME, Meaning, time_in_order
-from sinks.files.sheets import Column, Reading, Sheet
-from sinks.files.text import cite
-from sinks.query.conditions import is_among
-from sinks.query.sql_text import literal
+from sinks.sql_text import literal
+from unit_metrics.files.cells import ID, NUMBER, TIME, Meaning, time_in_order
+from unit_metrics.files.sheets import Column, Reading, Sheet
+from unit_metrics.files.text import cite
+from unit_metrics.query.conditions import is_among
 
 MOST_VARIATIONS: Final = 20
 

@@ -24,9 +24,9 @@ from pipeline.read.topics import create_topics, describe_topics
 from pipeline.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import LAKE_FILE, newest_manifests
-from sinks.files.delimited import BadRow, Reject
 from sinks.storage import open_storage
-from sinks.views import connect
+from unit_metrics.files.delimited import BadRow, Reject
+from unit_metrics.views import connect
 
 if TYPE_CHECKING:
     from pipeline.write.producer import OutgoingRecord

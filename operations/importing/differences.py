@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 from contracts.figures import amount
 from operations.importing.columns import MOST_VARIATIONS, frequent_values
 from operations.importing.names import IDENTIFIER, own_name
-from sinks.files.sheets import Column, Sheet
-from sinks.files.text import cite
-from sinks.query.sql_text import literal
+from sinks.sql_text import literal
+from unit_metrics.files.sheets import Column, Sheet
+from unit_metrics.files.text import cite
 
 CHANCE: Final = 0.003
 """The probability that a column counts as differing although it does not: three standard errors."""

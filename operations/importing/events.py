@@ -26,9 +26,9 @@ from contracts.versions import DELETED, RESERVED, SEQUENCE
 from contracts.wire_forms import standardized
 from operations.importing.spool import SkippedRow, Spool, Spooled
 from operations.importing.starter import FieldProfile, Profile
-from sinks.files.delimited import BadRow
-from sinks.files.json_rows import is_json, read_objects
-from sinks.files.listing import DataFile
+from unit_metrics.files.delimited import BadRow
+from unit_metrics.files.json_rows import is_json, read_objects
+from unit_metrics.files.listing import DataFile
 
 _LOOKED_AT: Final = 100  # objects, to tell events from plain rows
 _OF_EXPOSURES: Final = frozenset(name.lower() for name in EVENT_FIELDS["exposure"])

@@ -18,8 +18,8 @@ from operations.importing.names import snake_case
 from operations.importing.plan import read_under
 from operations.importing.starter import is_starter
 from operations.importing.tables import TableImport
-from sinks.files.sheets import Sheet
 from sinks.imports import ImportRecord
+from unit_metrics.files.sheets import Sheet
 
 _SAMPLE: Final = 10_000  # rows that are looked for in the lake
 

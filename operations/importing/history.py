@@ -10,9 +10,9 @@ import msgspec
 from contracts.errors import SettingsError, UnreadableTable
 from operations.importing.choices import Choices
 from operations.importing.spool import Overlap
-from sinks.files.listing import DataFile, find_files
 from sinks.imports import ImportRecord
 from sinks.storage import is_bucket
+from unit_metrics.files.listing import DataFile, find_files
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,11 +16,11 @@ from operations.importing.choices import Choices
 from operations.importing.events import EventReader, has_events
 from operations.importing.spool import SkippedRow, Spool
 from pipeline.flag_directory import texts_at
-from sinks.files.delimited import BadRow
-from sinks.files.json_rows import is_json, read_objects
-from sinks.files.listing import DataFile
-from sinks.files.sheets import Sheet, read_sheets
-from sinks.query.session import configure
+from unit_metrics.files.delimited import BadRow
+from unit_metrics.files.json_rows import is_json, read_objects
+from unit_metrics.files.listing import DataFile
+from unit_metrics.files.sheets import Sheet, read_sheets
+from unit_metrics.query.session import configure
 
 
 class Inputs:

@@ -28,11 +28,11 @@ from operations.importing.starter import has_guesses, is_unedited, save, write_s
 from pipeline.flag_directory import contracts_at
 from pipeline.settings import Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.files.delimited import BadRow
-from sinks.files.listing import find_files
-from sinks.files.sheets import scratch_database
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
 from sinks.storage import open_storage
+from unit_metrics.files.delimited import BadRow
+from unit_metrics.files.listing import find_files
+from unit_metrics.files.sheets import scratch_database
 
 _MEMORY: Final = "300MB"  # of the scratch database
 

@@ -18,8 +18,8 @@ from operations.importing.shape import Shape
 from operations.importing.starter import FieldProfile, Profile, Starter, write_starter
 from operations.importing.tables import OUTCOME, TableImport, outcome_metrics
 from operations.importing.variations import count_variations, lookup, match_variations, no_variation, respell
-from sinks.files.sheets import Column, Sheet
-from sinks.files.text import cite
+from unit_metrics.files.sheets import Column, Sheet
+from unit_metrics.files.text import cite
 
 if TYPE_CHECKING:
     from contracts.flag_files import Goal

@@ -14,8 +14,8 @@ from operations.importing.choices import Answer, Choices, Question
 from operations.importing.columns import TableLayout, frequent_values
 from operations.importing.differences import CHANCE
 from operations.importing.names import own_name
-from sinks.files.sheets import Column, Sheet
-from sinks.files.text import cite
+from unit_metrics.files.sheets import Column, Sheet
+from unit_metrics.files.text import cite
 
 _NEARLY_ALL: Final = 0.9
 _EVIDENT: Final = 10  # values that show a pattern; with fewer, it may be chance

@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import KINDS, Kind
 from contracts.times import EARLIEST, LATEST, format_time
-from sinks.files.delimited import BadRow
+from unit_metrics.files.delimited import BadRow
 
 _SPOOLED: Final = pa.schema(
     [

@@ -22,7 +22,7 @@ from contracts.text import safe, shortened
 from operations.importing.choices import Answer, Choices, MetricChoice, PerUnit, Question
 from operations.importing.columns import MOST_VARIATIONS
 from operations.importing.names import control_of, sense_of, snake_case
-from sinks.files.text import cite
+from unit_metrics.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
 _HEADER: Final = "# Written by `evidence import` ({}), which may write it again until you edit it."

@@ -21,11 +21,11 @@ from operations.importing.columns import TableLayout
 from operations.importing.names import NO_FAILURE, snake_case
 from operations.importing.spool import SkippedRow, Spool
 from operations.importing.variations import lookup, no_variation
-from sinks.files.cells import END_OF_DAY, is_midnight
-from sinks.files.delimited import BadRow, Reject
-from sinks.files.sheets import Column
-from sinks.files.text import cite
-from sinks.query.sql_text import literal
+from sinks.sql_text import literal
+from unit_metrics.files.cells import END_OF_DAY, is_midnight
+from unit_metrics.files.delimited import BadRow, Reject
+from unit_metrics.files.sheets import Column
+from unit_metrics.files.text import cite
 
 OUTCOME: Final = "imported_outcome"
 

@@ -10,7 +10,7 @@ from contracts.flags import Contract, serving
 from contracts.limits import MESSAGE_LENGTH
 from contracts.text import shortened
 from operations.importing.columns import TableLayout
-from sinks.query.sql_text import literal
+from sinks.sql_text import literal
 
 MOST_NAMES: Final = 1_000
 

@@ -20,7 +20,7 @@ from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import read_released
 from pipeline.settings import Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.query.snapshot import active_flags
+from sinks.snapshot import active_flags
 from sinks.storage import open_storage
 
 log = logging.getLogger(__name__)

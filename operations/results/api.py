@@ -20,10 +20,10 @@ from readout.readout import readout
 from readout.terminal import rendered
 from readout.web.page import page
 from sinks.committing.lineage import read_lake
-from sinks.population.history import History
-from sinks.query.read_only import check_read_only, lock
 from sinks.storage import is_bucket, location_of, open_storage
-from sinks.views import reading
+from unit_metrics.population.history import History
+from unit_metrics.query.read_only import check_read_only, lock
+from unit_metrics.views import reading
 
 __all__ = ["EvidenceError", "Lake", "Readout", "open_lake"]
 

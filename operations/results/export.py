@@ -15,10 +15,10 @@ from contracts.flags import load_contract
 from operations.results.tables import metrics_table, units_query
 from readout.lake import observe_on
 from readout.readout import readout
-from sinks.query.calls import read_calls
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.storage.temporary import process_directory
-from sinks.views import reading
+from unit_metrics.query.calls import read_calls
+from unit_metrics.views import reading
 
 TABLES: Final = ("units", "calls", "metrics")
 """In the order in which they are replaced: new metrics show that the others are new too."""

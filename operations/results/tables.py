@@ -9,9 +9,9 @@ from contracts.columns import TIMESTAMP
 from readout.result import FullReadout, MetricRow, Readout
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake
-from sinks.query.flag_views import view_name
-from sinks.query.sql_text import literal, quoted
+from sinks.sql_text import literal, quoted
 from sinks.storage import Storage
+from unit_metrics.query.flag_views import view_name
 
 _TYPES: Final = {
     msgspec.inspect.BoolType: pa.bool_(),

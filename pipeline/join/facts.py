@@ -17,7 +17,7 @@ from contracts.flags import DIMENSIONS, REPORTED, UNUSED_STATES, Contract
 from pipeline.join.metrics import OF_OUTCOMES, FactMetrics
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, offsets, table_of, times
 from sinks.formats.tables import FACTS
-from sinks.unit_values.eligibility import find_excluded, is_other_unit
+from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *REPORTED)
 _OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]

@@ -18,7 +18,7 @@ from contracts.aggregates import traits
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
 from sinks.formats.arrays import Coded, Integers, entries, is_shared, meet, offsets, times
-from sinks.unit_values.aggregating import Numbers, aggregate_groups
+from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups
 
 OF_OUTCOMES: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The columns that metrics need of outcomes."""

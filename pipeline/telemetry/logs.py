@@ -20,7 +20,7 @@ from pipeline.settings import Settings
 CHATTY: Final = ("faust", "mode", "aiokafka", "asyncio", "pipeline.read.consumer")
 
 LIBRARIES: Final = ("faust", "mode", "aiokafka", "asyncio")
-OURS: Final = ("contracts", "sinks", "signals", "pipeline")
+OURS: Final = ("contracts", "sinks", "unit_metrics", "signals", "pipeline")
 
 _SASL_BYTES: Final = r"""(?<=sasl_auth_bytes=)b(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
 """What aiokafka sends to authenticate, in its DEBUG lines: a password, or what one can be guessed from."""

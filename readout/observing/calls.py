@@ -11,12 +11,12 @@ from readout.observing.dominants import Dominance
 from readout.observing.samples import Sampler, sample_of
 from readout.thresholds import ROUTE_SAMPLE
 from sinks.formats.arrays import Booleans
-from sinks.population.cohort import Both, Cohort
-from sinks.population.entries import Group, Percentages
-from sinks.population.population import LATEST, Population
-from sinks.population.traffic import ALWAYS, Span
-from sinks.population.values import Floats, Values
-from sinks.unit_values.requests import shares_of_requests
+from unit_metrics.population.cohort import Both, Cohort
+from unit_metrics.population.entries import Group, Percentages
+from unit_metrics.population.population import LATEST, Population
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.population.values import Floats, Values
+from unit_metrics.unit_values.requests import shares_of_requests
 
 
 def read_calls(population: Population, cohort: Cohort, dominance: Dominance, recent: Mapping[str, Cohort]) -> Calls:

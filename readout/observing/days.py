@@ -9,8 +9,8 @@ from contracts.durations import DAY, HOUR
 from readout.observing.samples import Sampler
 from readout.thresholds import HOLIDAY
 from sinks.formats.arrays import Integers, is_first
-from sinks.population.cohort import Cohort
-from sinks.population.traffic import Span
+from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.traffic import Span
 
 _HOURS: Final = DAY // HOUR
 

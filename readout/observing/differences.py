@@ -7,8 +7,8 @@ import numpy as np
 from contracts.flags import DIMENSIONS, Route
 from contracts.route_settings import helper_models, step_models
 from readout.observed import Difference
-from sinks.population.population import Population
-from sinks.population.routes import Report
+from unit_metrics.population.population import Population
+from unit_metrics.population.routes import Report
 
 
 def read_difference(population: Population, candidate: str) -> Difference:

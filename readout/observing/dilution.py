@@ -7,7 +7,7 @@ import numpy as np
 from contracts.flags import Metric, Ratio
 from readout.observing.calls import mean_share
 from readout.observing.samples import Sampler, sample_of, share_below
-from sinks.population.cohort import Both
+from unit_metrics.population.cohort import Both
 
 _EXTREME: Final = 1e-6  # a quantile of 0 or 1 has no interval
 

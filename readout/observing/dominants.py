@@ -15,9 +15,9 @@ from readout.observed import Dominant, Pair
 from readout.observing.samples import Sampler
 from readout.thresholds import DOMINANT_SHARE, MANY
 from sinks.formats.arrays import Booleans
-from sinks.population.cohort import Both, Cohort
-from sinks.population.population import Population
-from sinks.population.values import Floats, Values
+from unit_metrics.population.cohort import Both, Cohort
+from unit_metrics.population.population import Population
+from unit_metrics.population.values import Floats, Values
 
 _ID_NAME: Final = re.compile(
     r"(?i:(^|[_.-])(id|uuid|guid)$|^(customer|tenant|account|org|organi[sz]ation|company|workspace|user)([_.-]?name)?$)"

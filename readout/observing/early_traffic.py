@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contracts.durations import DAY
 from contracts.times import to_datetime
 from readout.observed import EarlyTraffic
-from sinks.population.history import History
-from sinks.population.traffic import Span
+from unit_metrics.population.history import History
+from unit_metrics.population.traffic import Span
 
 
 def find_early_traffic(history: History) -> Iterator[EarlyTraffic]:

@@ -8,8 +8,8 @@ from contracts.flags import Contract, Metric, Ratio
 from contracts.times import to_microseconds
 from readout.observed import ordered
 from sinks.committing.contract_store import Release
-from sinks.population.history import History
-from sinks.query.metrics import is_same_question
+from unit_metrics.population.history import History
+from unit_metrics.query.metrics import is_same_question
 
 
 def find_planned_end(history: History, releases: Sequence[Release], first_unit: int) -> int | None:

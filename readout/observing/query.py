@@ -3,10 +3,10 @@
 from contracts.flags import Metric, Ratio
 from contracts.times import format_time
 from readout.observed import ordered
-from sinks.population.history import History
-from sinks.population.view import CALLS, comparison_columns
-from sinks.query.flag_views import view_name
-from sinks.query.sql_text import literal, quoted
+from sinks.sql_text import literal, quoted
+from unit_metrics.population.history import History
+from unit_metrics.population.view import CALLS, comparison_columns
+from unit_metrics.query.flag_views import view_name
 
 
 def analyst_query(history: History, final_at: int | None) -> str:

@@ -11,9 +11,9 @@ from contracts.flags import Metric
 from contracts.times import to_datetime
 from readout.format import day, label, listed, moment, plain
 from readout.observed import Losses
-from sinks.population.population import Population
-from sinks.population.traffic import ALWAYS, Span
-from sinks.views import unaccounted
+from unit_metrics.population.population import Population
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.views import unaccounted
 
 _REFUSED: Final = """
     WITH lost AS MATERIALIZED (

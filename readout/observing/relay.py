@@ -9,9 +9,9 @@ from contracts.flags import Contract, Metric
 from contracts.mapping import LostEvent
 from contracts.versions import UNREADABLE, VERSION
 from readout.observed import Losses
-from sinks.population.population import Population
-from sinks.population.traffic import Span
 from sinks.relay_losses import RelayLosses
+from unit_metrics.population.population import Population
+from unit_metrics.population.traffic import Span
 
 _UNREADABLE: Final = f"""
     WITH marked AS (

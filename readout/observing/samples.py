@@ -14,9 +14,9 @@ from contracts.quantiles import Distribution
 from readout.observed import Pair, Sample
 from readout.statistics import RUNGS, quantile_reach
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.cohort import Both, Cohort
-from sinks.population.traffic import Span
-from sinks.population.values import Floats, Values
+from unit_metrics.population.cohort import Both, Cohort
+from unit_metrics.population.traffic import Span
+from unit_metrics.population.values import Floats, Values
 
 Rows = slice | Integers
 """Some units of a group."""

@@ -9,8 +9,8 @@ import numpy as np
 from contracts.flags import Contract
 from readout.observing.sources import attribute_names
 from sinks.formats.arrays import Integers
-from sinks.population.cohort import Cohort
-from sinks.population.history import History
+from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.history import History
 
 _MOST_ATTRIBUTES: Final = 8
 """That form segments, and that are read as IDs, if the flag file lists none."""

@@ -12,10 +12,10 @@ from contracts.flags import Metric, Ratio
 from contracts.times import to_datetime
 from readout.observed import Coverage, Stop
 from readout.thresholds import MANY, PLACEHOLDER_SHARE
-from sinks.population.cohort import Cohort, Measurement
-from sinks.population.population import Population
-from sinks.population.silences import SURELY_SOME
-from sinks.warehouse.views import relation
+from unit_metrics.population.cohort import Cohort, Measurement
+from unit_metrics.population.population import Population
+from unit_metrics.population.silences import SURELY_SOME
+from unit_metrics.warehouse.views import relation
 
 _EVENTS: Final = """
     SELECT unit_id, event_time, $field IS NULL OR source.value_of("values", $field) IS NOT NULL AS has_field

@@ -11,10 +11,10 @@ from readout.observed import Imbalance
 from readout.observing.samples import share_of
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
-from sinks.population.cohort import Both, Cohort
-from sinks.population.history import Allocation
-from sinks.population.periods import Period
-from sinks.population.traffic import Span
+from unit_metrics.population.cohort import Both, Cohort
+from unit_metrics.population.history import Allocation
+from unit_metrics.population.periods import Period
+from unit_metrics.population.traffic import Span
 
 _PRIOR: Final = 0.2
 """The variance of the log odds ratios that the balance test looks for."""

@@ -19,12 +19,12 @@ from readout.observed import FAILURE_RATE, FALLBACK_RATE, ordered
 from readout.observing.calls import requests_with, units_with_fallback
 from readout.observing.samples import sample_of
 from readout.result import DayRow, ExperimentRow, Milestone, Timeline
-from sinks.population.cohort import Cohort
-from sinks.population.entries import Group
-from sinks.population.history import History
-from sinks.population.population import RELEASE, Population
-from sinks.population.traffic import ALWAYS, Span
-from sinks.population.values import Values
+from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.entries import Group
+from unit_metrics.population.history import History
+from unit_metrics.population.population import RELEASE, Population
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.population.values import Values
 
 _STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.until}
 """The steps of a timeline, each with the longest release that gets it."""

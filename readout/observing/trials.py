@@ -20,11 +20,11 @@ from readout.observing.segments import Members, find_segments
 from readout.observing.sources import coverage_of
 from readout.observing.splits import find_imbalance, period_rows
 from readout.result import PeriodRow
-from sinks.population.cohort import Both, Cohort, is_awaited
-from sinks.population.entries import Group
-from sinks.population.population import PHASE, RECENT, Population
-from sinks.population.traffic import ALWAYS, Span
-from sinks.population.values import Values
+from unit_metrics.population.cohort import Both, Cohort, is_awaited
+from unit_metrics.population.entries import Group
+from unit_metrics.population.population import PHASE, RECENT, Population
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.population.values import Values
 
 LATELY: Final = 7 * DAY
 """Before the last unit: the time that counts for how fast units come."""

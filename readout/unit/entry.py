@@ -13,13 +13,13 @@ import numpy as np
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.unit.result import LeftOut
-from sinks.population.cohort import Cohort
-from sinks.population.entries import Group
-from sinks.population.history import History
-from sinks.population.population import PHASE, RELEASE, Population
-from sinks.population.progress import Progress
-from sinks.population.traffic import Span
-from sinks.population.values import values_of
+from unit_metrics.population.cohort import Cohort
+from unit_metrics.population.entries import Group
+from unit_metrics.population.history import History
+from unit_metrics.population.population import PHASE, RELEASE, Population
+from unit_metrics.population.progress import Progress
+from unit_metrics.population.traffic import Span
+from unit_metrics.population.values import values_of
 
 
 class UnitValue(NamedTuple):

@@ -16,11 +16,11 @@ from readout.unit.under_flag import Found, Row, as_assigned_unit, as_other_units
 from readout.unit.words import NO_FLAG
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
-from sinks.population.history import flag_keys
-from sinks.population.progress import Progress, no_progress
-from sinks.query.duplicates import UNIT_EVENT_KEY
 from sinks.storage import open_storage
-from sinks.views import query_unit, reading
+from unit_metrics.population.history import flag_keys
+from unit_metrics.population.progress import Progress, no_progress
+from unit_metrics.query.duplicates import UNIT_EVENT_KEY
+from unit_metrics.views import query_unit, reading
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)

@@ -45,7 +45,7 @@ judged AS (
     -- Of the copies of an event, metrics read the first.
     SELECT
         *,
-        coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in sinks/query/metrics.sql
+        coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in unit_metrics/query/metrics.sql
         fate <> 'refused' AND (reason IS DISTINCT FROM 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND NOT coalesce(
             is_copy,
             coalesce(event_id, checksum::VARCHAR) IS NOT NULL AND row_number() OVER (

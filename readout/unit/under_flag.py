@@ -14,9 +14,9 @@ from readout.observed import ordered
 from readout.unit.entry import UnitEntry
 from readout.unit.result import MetricOfUnit, RecordOfUnit, UnderFlag, Window
 from readout.unit.words import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, why_not
-from sinks.population.history import History
-from sinks.population.progress import Progress
-from sinks.query.session import configure_for_entries
+from unit_metrics.population.history import History
+from unit_metrics.population.progress import Progress
+from unit_metrics.query.session import configure_for_entries
 
 Row = Mapping[str, Any]
 

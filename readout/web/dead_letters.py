@@ -12,10 +12,10 @@ from readout.unit.words import REASONS
 from readout.web.site import render
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
-from sinks.query.snapshot import Selection
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses
+from sinks.snapshot import Selection
 from sinks.storage import open_storage
-from sinks.views import query_tables
+from unit_metrics.views import query_tables
 
 _COUNTS: Final = """
     WITH letters AS (

@@ -29,8 +29,8 @@ from signals.store import SignalStore
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
-from sinks.unit_values.observations import Observations
-from sinks.warehouse.observations import add_table_rows
+from unit_metrics.unit_values.observations import Observations
+from unit_metrics.warehouse.observations import add_table_rows
 
 log = logging.getLogger(__name__)
 

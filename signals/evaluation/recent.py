@@ -12,7 +12,7 @@ from signals.rules.detector import Detector, columns_of_all
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Coded
 from sinks.storage import Storage
-from sinks.unit_values.observations import HASHES, Observations, together
+from unit_metrics.unit_values.observations import HASHES, Observations, together
 
 MAX_EVENTS: Final = 1_000_000
 """Of a rule that compares with control. More would hardly improve it, but take CPU time at each look."""

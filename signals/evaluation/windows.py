@@ -27,7 +27,7 @@ from signals.store import SignalStore
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
-from sinks.unit_values.observations import Observations
+from unit_metrics.unit_values.observations import Observations
 
 log = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from signals.rules.queries import by_variation
 from signals.signal import Signal
 from signals.statistics.cohorts import Sample
 from sinks.formats.arrays import Integers
-from sinks.unit_values.observations import Observations
-from sinks.unit_values.observing import columns_of, observe_metric
-from sinks.unit_values.query import Question, overall_sql, units_sql
-from sinks.unit_values.timeline import Entries
+from unit_metrics.unit_values.observations import Observations
+from unit_metrics.unit_values.observing import columns_of, observe_metric
+from unit_metrics.unit_values.query import Question, overall_sql, units_sql
+from unit_metrics.unit_values.timeline import Entries
 
 _Rule = TypeVar("_Rule", bound=ComparisonRule | SegmentRule)
 

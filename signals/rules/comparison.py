@@ -22,8 +22,8 @@ from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
 from signals.statistics.rollbacks import is_abandoned, is_rolled_back
 from signals.statistics.windows import SLOW_STEP, STEP
 from sinks.formats.arrays import Booleans, Integers
-from sinks.unit_values.observations import Floats, Observations
-from sinks.unit_values.timeline import Entries, Timeline, may_wait, period_of
+from unit_metrics.unit_values.observations import Floats, Observations
+from unit_metrics.unit_values.timeline import Entries, Timeline, may_wait, period_of
 
 _ALPHA: Final = 0.01
 """The chance of a false signal in 14 days. All these rules of a flag and all its candidates share it."""

@@ -22,8 +22,8 @@ from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Scope, Signal, signal_id
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers, times
-from sinks.unit_values.observations import NEVER, Floats, Observations
-from sinks.unit_values.observing import BASIC_COLUMNS
+from unit_metrics.unit_values.observations import NEVER, Floats, Observations
+from unit_metrics.unit_values.observing import BASIC_COLUMNS
 
 Numbers = dict[str, float]
 """The evidence of a signal; NaN for what is not known."""

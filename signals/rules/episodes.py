@@ -7,7 +7,7 @@ import numpy as np
 
 from signals.rules.detector import Detector, SavedState, TimeRange, Watch
 from signals.signal import Scope, Signal
-from sinks.unit_values.observations import Observations
+from unit_metrics.unit_values.observations import Observations
 
 
 def episodes(

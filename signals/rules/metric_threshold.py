@@ -16,11 +16,11 @@ from signals.signal import Signal
 from signals.statistics.threshold_test import LONGEST_SPAN, span_lengths
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Integers
-from sinks.unit_values.observations import Observations
-from sinks.unit_values.observing import columns_of, observe_metric
-from sinks.unit_values.query import Question, units_sql
-from sinks.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
-from sinks.unit_values.timeline import Timeline, improves_with_events
+from unit_metrics.unit_values.observations import Observations
+from unit_metrics.unit_values.observing import columns_of, observe_metric
+from unit_metrics.unit_values.query import Question, units_sql
+from unit_metrics.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
+from unit_metrics.unit_values.timeline import Timeline, improves_with_events
 
 LATEST: Final = HOUR
 """How long metrics wait for outcomes that are published late, in µs; then nobody uses the flag any more."""

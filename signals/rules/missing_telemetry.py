@@ -18,9 +18,9 @@ from signals.signal import Signal
 from signals.statistics.silence import RESUMED, SPANS_NEEDED, Silence, find_silence
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Coded, Integers
-from sinks.population.silences import SURELY_SOME, has_stopped, is_next_to_none
-from sinks.unit_values.observations import HASHES, Observations
-from sinks.unit_values.observing import observe_rows
+from unit_metrics.population.silences import SURELY_SOME, has_stopped, is_next_to_none
+from unit_metrics.unit_values.observations import HASHES, Observations
+from unit_metrics.unit_values.observing import observe_rows
 
 _KINDS: Final = ("exposures", "outcomes")
 """What keeps coming while a flag is in use. The label of an observation is the place of its kind."""

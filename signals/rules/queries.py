@@ -2,7 +2,7 @@
 
 from contracts.times import format_time
 from signals.signal import Signal
-from sinks.query.sql_text import literal
+from sinks.sql_text import literal
 
 
 def events_of(signal: Signal, which: str, before: int = 0, after: int = 0) -> str:

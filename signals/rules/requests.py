@@ -12,10 +12,10 @@ from signals.rules.detector import Numbers, Scale
 from signals.rules.queries import by_variation, during, events_of
 from signals.rules.thresholds import Threshold, round_numbers
 from signals.signal import Signal
-from sinks.unit_values import attempts, fallbacks
-from sinks.unit_values.observations import Observations, together
-from sinks.unit_values.observing import of_kind
-from sinks.unit_values.sliding import SlidingUnits
+from unit_metrics.unit_values import attempts, fallbacks
+from unit_metrics.unit_values.observations import Observations, together
+from unit_metrics.unit_values.observing import of_kind
+from unit_metrics.unit_values.sliding import SlidingUnits
 
 _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 

@@ -26,8 +26,8 @@ from signals.signal import Signal
 from signals.statistics.cohorts import NO_MARGIN, Sample
 from signals.statistics.rollbacks import is_abandoned, restarts
 from sinks.formats.arrays import Booleans, Coded, Integers, lookup
-from sinks.unit_values.observations import EVERY_SAMPLE, UNTESTED, Observations
-from sinks.unit_values.timeline import Entries, Timeline
+from unit_metrics.unit_values.observations import EVERY_SAMPLE, UNTESTED, Observations
+from unit_metrics.unit_values.timeline import Entries, Timeline
 
 LOOK: Final = HOUR
 

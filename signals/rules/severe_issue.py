@@ -17,10 +17,10 @@ from signals.statistics.rollbacks import REACH, restarts
 from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET
 from sinks.formats.arrays import Booleans, Coded, Integers, entries, times
-from sinks.query.sql_text import literal
-from sinks.unit_values.attempts import is_set
-from sinks.unit_values.observations import EVERY_SAMPLE, Floats, Observations, together
-from sinks.unit_values.observing import observe_rows, of_kind
+from sinks.sql_text import literal
+from unit_metrics.unit_values.attempts import is_set
+from unit_metrics.unit_values.observations import EVERY_SAMPLE, Floats, Observations, together
+from unit_metrics.unit_values.observing import observe_rows, of_kind
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
 _READ: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]

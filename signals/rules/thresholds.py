@@ -24,9 +24,9 @@ from signals.statistics.target import Target, target_of
 from signals.statistics.threshold_test import WINDOW_SPAN, ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
 from sinks.formats.arrays import Booleans, Integers
-from sinks.unit_values.observations import Floats, Observations
-from sinks.unit_values.readings import UnitValues
-from sinks.unit_values.sliding import SlidingUnits
+from unit_metrics.unit_values.observations import Floats, Observations
+from unit_metrics.unit_values.readings import UnitValues
+from unit_metrics.unit_values.sliding import SlidingUnits
 
 _Rule = TypeVar("_Rule", bound=FallbackRule | FailureRule | MetricRule)
 

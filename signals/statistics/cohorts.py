@@ -14,8 +14,8 @@ import numpy as np
 from contracts.durations import HOUR, MINUTE
 from contracts.margins import Margin
 from sinks.formats.arrays import Booleans, Integers, is_first
-from sinks.unit_values.observations import Floats
-from sinks.unit_values.readings import UnitValues
+from unit_metrics.unit_values.observations import Floats
+from unit_metrics.unit_values.readings import UnitValues
 
 NO_MARGIN: Final = Margin(0.0, is_relative=False)
 

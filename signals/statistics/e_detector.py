@@ -16,7 +16,7 @@ import numpy as np
 
 from contracts.durations import DAY
 from signals.statistics.cohorts import Cohorts
-from sinks.unit_values.observations import Floats
+from unit_metrics.unit_values.observations import Floats
 
 _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
 """Small bets find slight harm in many units, and large ones find gross harm in few."""

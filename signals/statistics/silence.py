@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.silences import has_stopped, is_next_to_none, running_total
+from unit_metrics.population.silences import has_stopped, is_next_to_none, running_total
 
 _BASELINE: Final = 3
 """How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""

@@ -9,7 +9,7 @@ from typing import Final, Self
 
 import numpy as np
 
-from sinks.unit_values.observations import Floats
+from unit_metrics.unit_values.observations import Floats
 
 _MOST_CALLS: Final = 20
 """A unit weighs at most as much as so many calls, so that one script neither hides harm nor fakes it."""

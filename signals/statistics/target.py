@@ -12,7 +12,7 @@ from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Signal
 from signals.statistics.threshold_test import ThresholdTest
 from sinks.formats.arrays import Booleans
-from sinks.unit_values.observations import Floats
+from unit_metrics.unit_values.observations import Floats
 
 _CLEARLY: Final = 3.5
 """The z-score from which a target is healthier although it breaks the threshold too."""

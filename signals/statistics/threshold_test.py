@@ -15,8 +15,8 @@ from signals.signal import Signal
 from signals.statistics.spans import Means, Shares
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
-from sinks.population.silences import has_stopped
-from sinks.unit_values.observations import Floats
+from unit_metrics.population.silences import has_stopped
+from unit_metrics.unit_values.observations import Floats
 
 LONGEST_SPAN: Final = 6 * HOUR
 """The window of a rule itself may be longer."""

@@ -8,8 +8,8 @@ from typing import Final
 import numpy as np
 
 from sinks.formats.arrays import Integers
-from sinks.unit_values.observations import Floats, Observations
-from sinks.unit_values.sliding import Stays
+from unit_metrics.unit_values.observations import Floats, Observations
+from unit_metrics.unit_values.sliding import Stays
 
 STEP: Final = 20_000_000
 """µs between the ends of two windows."""

@@ -31,7 +31,7 @@ from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import ROW_GROUP_ROWS, Stamp, stamp_in_place_of, write_pieces, writer_partition
 from sinks.formats.tables import ORDERS, TABLES, day_of, edits_of, replacement_name, staged_file
 from sinks.maintenance.rewriting import NewFiles, Rewriter
-from sinks.query.sql_text import literal, parquet_rows, quoted, selected
+from sinks.sql_text import literal, parquet_rows, quoted, selected
 from sinks.storage import WAY_OUT, Storage, parallel
 from sinks.storage.temporary import process_directory
 

@@ -13,13 +13,13 @@ import pytest
 
 from operations.audit.audit import audit
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.chaos.forms import long_form
 from tests.chaos.points import COMPACTING, Plan
 from tests.commands import PYTHONPATH
 from tests.operations.audit.auditing import topics_of
 from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.waiting import until
+from unit_metrics.views import connect
 
 ROOT = Path(__file__).resolve().parents[2]
 END_S = 60.0

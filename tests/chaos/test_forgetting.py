@@ -9,7 +9,6 @@ from collections.abc import Callable
 import pytest
 
 from sinks.storage import open_storage
-from sinks.views import reading
 from tests.brokers import ApacheKafka
 from tests.chaos.fleet import fleet_of
 from tests.chaos.forms import long_form
@@ -18,6 +17,7 @@ from tests.chaos.verdict import fact_in
 from tests.commands import environment, running
 from tests.integration.deployment import Deployment
 from tests.sinks.searching import files_with
+from unit_metrics.views import reading
 
 SEED = 1
 ROUNDS = 4

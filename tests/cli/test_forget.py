@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from contracts.records import TopicOffsets
+from operations.erasure_subjects import units_with
 from operations.forgetting import unread_partitions
-from sinks.maintenance.subjects import units_with
 from sinks.storage import LocalStorage
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import copy_lake

@@ -16,7 +16,7 @@ from packaging.utils import canonicalize_name
 
 from tests.test_packaging import pins
 
-BLOCKED = ("contracts", "growthbook", "openfeature", "pipeline", "readout", "signals", "sinks")
+BLOCKED = ("contracts", "growthbook", "openfeature", "pipeline", "readout", "signals", "sinks", "unit_metrics")
 
 
 @pytest.fixture(scope="module")

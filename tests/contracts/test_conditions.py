@@ -7,7 +7,7 @@ import pytest
 from contracts.conditions import Condition
 from contracts.flags import Metric
 from sinks.formats.arrays import meet
-from sinks.query.conditions import is_among, meets
+from unit_metrics.query.conditions import is_among, meets
 
 VALUES = [None, "", "a", "A", "1", "1.1", "1.10", "yes", "t", 0, 1, 1.1, True]
 

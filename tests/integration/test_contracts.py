@@ -7,9 +7,9 @@ import signal
 from pathlib import Path
 
 from contracts.flags import load_contract
-from sinks.views import connect
 from tests.integration.deployment import Deployment, RunningWorker, exposure
 from tests.pipeline import lab
+from unit_metrics.views import connect
 
 
 def test_a_changed_flag_file_is_used_without_a_restart(deployment: Deployment) -> None:

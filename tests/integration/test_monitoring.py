@@ -17,13 +17,13 @@ from contracts.dead_letters import DLQ_SUFFIX
 from operations.demo.broker import free_port
 from operations.status import look
 from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
-from sinks.views import connect
 from tests.brokers import ApacheKafka
 from tests.chaos.fleet import Member, fleet_of
 from tests.conftest import missing
 from tests.integration.deployment import Deployment, exposure, guardrail, outcome, pair
 from tests.monitoring.dashboard import queries
 from tests.monitoring.prometheus import ALERTS, PrometheusMissing, Server, serving, sixty_times_faster
+from unit_metrics.views import connect
 
 PAUSE_S: Final = 0.01  # between two units
 UNITS_PER_HOUR: Final = 5  # of event time: windows close after seconds

@@ -12,6 +12,7 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import TopicPartition
 
+from operations.erasure import Erasure
 from operations.relay import relay as relay_module
 from operations.relay.retry import Retry
 from operations.relay.trial import try_sources
@@ -21,14 +22,13 @@ from pipeline.relay_account import read_letters, waiting_offsets
 from readout.lake import observe
 from readout.readout import readout
 from readout.web.dead_letters import dead_letters_page
-from sinks.maintenance.erasure import Erasure
-from sinks.views import connect
 from tests.commands import EVIDENCE, environment
 from tests.integration.test_relay import CALLS, call, relayed  # noqa: F401 - a fixture
 from tests.operations.relay.records import debezium
 from tests.pages import ROOT
 from tests.sinks.searching import plain
 from tests.waiting import until
+from unit_metrics.views import connect
 
 # ruff: noqa: F811 - the fixture
 FLAG = """\

@@ -15,10 +15,10 @@ from sinks.committing.lineage import open_lake
 from sinks.maintenance.forgetting import Forgetter
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.operations.audit.auditing import audited
 from tests.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
 from tests.properties.thresholds import shrink
+from unit_metrics.views import connect
 
 SEEDS = range(*map(int, os.environ.get("THRESHOLD_SEEDS", "0,3").split(",")))
 EVENTS = 90

@@ -10,7 +10,7 @@ from pipeline.write import staging
 from sinks.committing import archives
 from sinks.formats import file_index, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
-from sinks.query import segment_rows
+from unit_metrics.query import segment_rows
 
 SMALL = (
     (fast_reader, "_MOST_VALUES", (1, 2)),

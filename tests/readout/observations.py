@@ -7,8 +7,8 @@ from contracts.comparison import Arm
 from readout.observed import INCIDENTS, NOTHING, MetricSeen, Observed, Sample, Trial
 from readout.readout import readout
 from readout.result import PeriodRow
-from sinks.population.cohort import Both
 from tests.readout.lakes import BEGIN
+from unit_metrics.population.cohort import Both
 
 METRICS = {"solved": "increase", "reopened": "decrease", "refunds": "decrease", "cost": "decrease"}
 GUARDRAILS = "[reopened, refunds]"

@@ -9,10 +9,10 @@ from readout import words
 from readout.checks import graded, refused_unequally
 from readout.observed import NOTHING, Calls, Coverage, Losses, Segment, SignalSeen
 from readout.readout import readout
-from sinks.population.cohort import Both
 from tests.readout.lakes import BEGIN
 from tests.readout.observations import observation, with_metric, with_trial
 from tests.readout.releases import row
+from unit_metrics.population.cohort import Both
 
 BETTER, WORSE, EQUAL = {"solved": 0.7}, {"solved": 0.5}, {}
 SIGNAL = SignalSeen("abcdef0123", BEGIN, "candidate", "severe", "Fallbacks", holds=True)

@@ -6,11 +6,11 @@ import pytest
 from contracts.errors import ContractError
 from readout.unit.path import path_of
 from sinks.maintenance.forgetting import Forgetter
-from sinks.unit_values.observations import IGNORED
-from sinks.unit_values.observing import observe_metric
 from tests.operations.audit.auditing import audited
 from tests.readout.releases import MINUTE, SOLVED, Play, metric, row
 from tests.sinks.searching import files_with
+from unit_metrics.unit_values.observations import IGNORED
+from unit_metrics.unit_values.observing import observe_metric
 
 ODD = 'it\'s "late"'
 ESCALATED = metric(None, "proportion", "happened", "decrease", where={"status": ["escalated", ODD]})
@@ -160,7 +160,7 @@ def test_the_audit_accepts_what_earlier_releases_made_of_quoted_numbers_and_thum
     play.expose(1, "later", "control")
     with monkeypatch.context() as earlier:
         earlier.setattr("contracts.flags.Contract.quoted_fields", frozenset())
-        earlier.setattr("sinks.unit_values.aggregating.as_counted", lambda _, values: values)
+        earlier.setattr("unit_metrics.unit_values.aggregating.as_counted", lambda _, values: values)
         play.work()
     assert play.ask("SELECT liked FROM metrics_route") == [(0,)]
     assert audited(play.lab).clean

@@ -13,8 +13,8 @@ from sinks.committing.commit import recover
 from sinks.committing.contract_store import ContractStore, Release
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.readout.lakes import BEGIN, FLAG, experiment, written
+from unit_metrics.views import connect
 
 ADDED = "    answers: {event: done, kind: mean, aggregate: count, window: 1h, goal: increase}\n  primaryMetric"
 END = BEGIN + timedelta(days=10)

@@ -11,7 +11,7 @@ from contracts.comparison import Arm, boundary, half_width
 from contracts.quantiles import Distribution
 from readout.observing.samples import sample_of
 from readout.statistics import Budget, Effect, differ, effect_of, mean_reaches, split_p_value, uneven
-from sinks.population.values import Values
+from unit_metrics.population.values import Values
 
 FIXED = 1.959963984540054
 """Standard errors in half of an ordinary 95% interval."""

@@ -15,8 +15,8 @@ from readout.observing.samples import sample_of
 from readout.result import Verdict
 from readout.statistics import Level
 from readout.verdicts import Circumstances, judge
-from sinks.population.cohort import Both
-from sinks.population.values import Values
+from unit_metrics.population.cohort import Both
+from unit_metrics.population.values import Values
 
 POINT = Margin(0.01, is_relative=False)
 

@@ -15,8 +15,8 @@ from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.formats.tables import FACTS
 from sinks.maintenance.rewriting import steps
-from sinks.views import connect
 from tests.releases.lakes import RELEASES, Release
+from unit_metrics.views import connect
 
 
 class Killed(Exception):

@@ -22,11 +22,11 @@ from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from sinks.unit_values.observations import ANY_VARIATION, EXPOSED, Observations, together
-from sinks.unit_values.timeline import Timeline
-from sinks.views import connect
 from tests.pipeline import lab
 from tests.signals.traffic import START, contract_with, events
+from unit_metrics.unit_values.observations import ANY_VARIATION, EXPOSED, Observations, together
+from unit_metrics.unit_values.timeline import Timeline
+from unit_metrics.views import connect
 
 
 def rng(seed=1):

@@ -12,9 +12,9 @@ from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.operations.dead_letters.test_output import printed
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
+from unit_metrics.views import connect
 
 RULES = "  rollbackWhen:\n    unsafe: {guardrails: [unsafe_answer], confirmed: true}\n"
 CONTRACT = contract(FLAG + RULES)

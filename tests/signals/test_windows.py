@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from contracts.flags import Metric
 from signals.statistics.spans import binomial_surprise
 from signals.statistics.windows import STEP, sum_by_window
-from sinks.unit_values.observations import ANY_VARIATION, Observations
-from sinks.unit_values.readings import each_once
-from sinks.unit_values.sliding import SlidingUnits
+from unit_metrics.unit_values.observations import ANY_VARIATION, Observations
+from unit_metrics.unit_values.readings import each_once
+from unit_metrics.unit_values.sliding import SlidingUnits
 
 AGGREGATES = {
     "any": any,

@@ -21,11 +21,11 @@ from sinks.committing.lineage import open_lake
 from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
 from sinks.storage.file_cache import IN_USE_S, FileCache, cache_of
-from sinks.views import connect
 from tests.faulty_store import FaultyStore, faulty_store
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.threads import race
+from unit_metrics.views import connect
 
 
 @pytest.fixture

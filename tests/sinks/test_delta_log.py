@@ -21,9 +21,9 @@ from sinks.maintenance.delta_log import LogChange, update_logs
 from sinks.maintenance.forgetting import Forgetter
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import open_storage
-from sinks.views import reading
 from tests.pipeline.lab import NOON, Lab, outcome
 from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
+from unit_metrics.views import reading
 
 OPTIONS: Final = {"allow_http": "true"}
 FILES: Final = {"facts": 5, "events": 5, "unjoined": 2, "refused": 2, "unit_events": 2}

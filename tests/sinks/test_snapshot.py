@@ -10,9 +10,9 @@ from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractStore, Release, stored_contracts
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import LocalStorage
-from sinks.views import connect, reading, unaccounted
 from tests.pipeline.lab import Lab
 from tests.readout.lakes import BEGIN, FLAG, Unit, joined
+from unit_metrics.views import connect, reading, unaccounted
 
 DAY = 24 * 60
 CONTRACTS = (load_contract(FLAG, "a.yaml"), load_contract(FLAG.replace("answers", "other"), "b.yaml"))

@@ -11,8 +11,8 @@ from benchmarks.releases.worker import LocalWorker
 from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.benchmarks.releases.scenarios import scenario
+from unit_metrics.views import connect
 
 
 def test_every_healthy_event_is_in_the_lake_and_none_is_refused(tmp_path: Path) -> None:

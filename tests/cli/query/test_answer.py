@@ -15,11 +15,11 @@ from contracts.errors import DamagedFile, EvidenceError
 from pipeline.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.compaction import FEWEST
-from sinks.query.retries import TRIES
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.pipeline.lab import Lab, exposure
 from tests.sinks.compacting import copy_lake, lab_with_small_files
+from unit_metrics.query.retries import TRIES
+from unit_metrics.views import connect
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def moving(tmp_path: Path, lake: Path, monkeypatch: pytest.MonkeyPatch) -> Calla
         return connection
 
     monkeypatch.setattr(cli.query.cli, "connect", connect_to_it)
-    monkeypatch.setattr("sinks.query.retries.PAUSE_S", 0)
+    monkeypatch.setattr("unit_metrics.query.retries.PAUSE_S", 0)
 
     def files(times: int) -> str:
         nonlocal left
@@ -77,7 +77,7 @@ def test_a_query_whose_files_were_replaced_is_run_again(lake: Path, moving: Call
 
 
 def test_a_query_whose_files_are_replaced_for_too_long_is_an_error(lake, moving, monkeypatch):
-    monkeypatch.setattr("sinks.query.retries.PATIENCE_S", 0)
+    monkeypatch.setattr("unit_metrics.query.retries.PATIENCE_S", 0)
     with pytest.raises(
         EvidenceError, match=r"No such file.*; table files were merged while the query ran, run it again"
     ):

@@ -11,8 +11,8 @@ from cli.query.cli import answer
 from contracts.errors import EvidenceError
 from pipeline.settings import Settings
 from sinks.committing.lineage import open_lake
-from sinks.query.read_only import check_read_only
 from sinks.storage import LocalStorage
+from unit_metrics.query.read_only import check_read_only
 
 WRITES: Final = [
     "COPY (SELECT 1) TO '{lake}/lake.json'",

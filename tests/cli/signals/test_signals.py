@@ -20,12 +20,12 @@ from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
-from sinks.views import connect
 from tests.cli.signals.lakes import BEGIN, CONTRACT, HARM, MINUTE, written
 from tests.pages import Terminal, exchanges, rehearse
 from tests.readout import lakes as experiments
 from tests.served import overview
 from tests.signals.test_signal import SIGNAL
+from unit_metrics.views import connect
 
 Json = Mapping[str, Any]
 DAY: Final = 1_440 * MINUTE

@@ -9,7 +9,7 @@ import pytest
 from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_HEADER, TIMESTAMP_HEADER, DeadLetter
 from contracts.placement import murmur2_partition
 from operations.dead_letters.decisions import Code, ReplayDecision, replay_headers
-from sinks.maintenance.erasure import Erasure
+from operations.erasure import Erasure
 from tests.operations.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.operations.dead_letters.letters import letter
 from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome

@@ -12,9 +12,9 @@ from pipeline.flag_directory import contracts_at
 from pipeline.settings import Settings
 from readout.lake import observe
 from readout.readout import readout
-from sinks.files.listing import find_files
-from sinks.files.sheets import read_sheets, scratch_database
-from sinks.views import connect
+from unit_metrics.files.listing import find_files
+from unit_metrics.files.sheets import read_sheets, scratch_database
+from unit_metrics.views import connect
 
 ARMS = ("control", "candidate")
 

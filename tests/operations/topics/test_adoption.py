@@ -11,20 +11,20 @@ from deltalake import DeltaTable
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, Fenced, TopicsUnfit
 from operations.dead_letters.reading import Filter, read_letters
+from operations.erasure import Erasure
 from readout.lake import observe
 from readout.readout import readout
 from readout.unit.path import path_of
 from sinks.committing.commit import recover
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs
-from sinks.maintenance.erasure import Erasure
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import open_storage
-from sinks.views import reading
 from tests.operations.audit.auditing import replace_manifest, wrong
 from tests.operations.topics.world import Killed, Mortal, World
 from tests.pipeline.lab import NOON, exposure, outcome
 from tests.sinks.searching import files_with
+from unit_metrics.views import reading
 
 CLOSED = [f"closed_{number}" for number in range(8)]
 OPEN = [f"open_{number}" for number in range(8)]

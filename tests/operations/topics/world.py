@@ -23,9 +23,9 @@ from pipeline.write.producer import OutgoingRecord
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
-from sinks.views import connect
 from tests.memory_reader import MemoryReader
 from tests.pipeline.lab import HOUR, NOON, SETTINGS, contract
+from unit_metrics.views import connect
 
 
 @dataclass(slots=True)

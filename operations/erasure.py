@@ -1,0 +1,252 @@
+"""A request to forget, from the IDs to the result: the work of `evidence forget`.
+
+1. `subjects` finds the units that have the IDs as an attribute.
+2. `forgetting` removes their rows from each partition, and `mentions` replaces the IDs in the rows of others.
+3. Both are repeated once workers have read what was published before.
+4. `side_files` erases the IDs in histories, and `tombstones` keep the records from returning.
+
+A journal in the lake has the units and the key of the pseudonyms until the end. So a command that was killed can be run
+again, although the rows by which it had found some units are gone.
+"""
+
+import hashlib
+import hmac
+import secrets
+import shlex
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Final
+
+import msgspec
+
+from contracts.errors import DamagedFile, Fenced
+from contracts.flags import Metric
+from operations.erasure_subjects import Attribute, units_with
+from sinks.committing.commit import fencing
+from sinks.committing.contract_store import stored_contracts
+from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake
+from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
+from sinks.maintenance.mentions import SHORTEST, Mention, Mentions
+from sinks.maintenance.side_files import erase_in_histories, unreachable_files
+from sinks.maintenance.tombstones import Cutoff, Tombstones, attribute_id
+from sinks.storage import open_storage
+from sinks.storage.temporary import process_directory
+
+_JOURNALS: Final = "forgetting"
+_MOST_HINTS: Final = 10
+
+
+class _Journal(msgspec.Struct):
+    key: bytes
+    units: set[str]
+
+
+@dataclass(slots=True)
+class Erased:
+    """The result of a request."""
+
+    rows: RowsOfUnits = field(default_factory=RowsOfUnits)
+    replaced: Counter[str] = field(default_factory=Counter)
+    """How often a pseudonym has replaced an ID, by column."""
+    not_found: list[str] = field(default_factory=list)
+    remaining: list[str] = field(default_factory=list)
+    """Where IDs may still be in the lake, and what to do."""
+    notes: list[str] = field(default_factory=list)
+    trouble: str = ""
+    """Why the lake may get more rows of the units; mostly empty."""
+
+
+@dataclass
+class Erasure:
+    """One request. Call `preview` or `run`, once."""
+
+    lake: str
+    ids: Collection[str]
+    attributes: Collection[Attribute] = ()
+    _: KW_ONLY
+    keep_facts: bool = False
+    has_sources: bool = False
+    """Whether a relay may publish old records later, with new record times."""
+    clock: Callable[[], int]
+    new_id: Callable[[], str]
+
+    def __post_init__(self) -> None:
+        """Open the lake; raises LakeError if there is none."""
+        self._storage = open_storage(self.lake)
+        lake_id = read_lake(self._storage)
+        self._tombstones = Tombstones(self._storage, lake_id)
+        self._manifests = newest_manifests(self._storage)
+        self._contracts = stored_contracts(self._storage, self._manifests)
+        self.metrics = [metric for each in self._contracts for metric in each.all_metrics if isinstance(metric, Metric)]
+        """Those of all flag files in the lake."""
+
+        self._named = {*self.ids, *(value for _, value in self.attributes)}
+        self._matched = set[str]()
+        # An attribute that a flag file declares as the unit of a metric names the same person as the unit does.
+        unit_attributes = {metric.unit for metric in self.metrics if metric.unit}
+        self._attributes = {*self.attributes, *((name, each) for name in unit_attributes for each in self.ids)}
+
+        request = msgspec.json.encode([lake_id, sorted(self.ids), sorted(self.attributes)])
+        self._journal_name = f"{_JOURNALS}/{hashlib.sha256(request).hexdigest()[:32]}.json"
+        self._journal = _Journal(secrets.token_bytes(32), set())
+        with suppress(FileNotFoundError):
+            self._journal = msgspec.json.decode(self._storage.read(self._journal_name), type=_Journal)
+        self._result = Erased()
+
+    def preview(self) -> Erased:
+        """Return what `run` would do, and write nothing."""
+        self._find_units()
+        forgetter = self._forgetter()
+        for lineage in lineages(self._storage):
+            self._result.rows.add(self._count(forgetter, lineage))
+        return self._finish(dry_run=True)
+
+    def run(self, await_workers: Callable[[], str]) -> Erased:
+        """Forget the IDs. `await_workers` waits until the lake has all that is published, or returns why it cannot."""
+        began = self.clock()
+        process_directory()  # deletes the temporary files of commands that were killed
+        self._find_units()
+        forgetter = self._begin()
+        self._remove(forgetter)
+
+        while not self._result.trouble:
+            self._result.trouble = await_workers()
+            if self._find_units():
+                forgetter = self._begin()
+            removed = self._remove(forgetter)
+            if not removed["refused.rerouted"]:  # otherwise their copies may still be unread
+                break
+
+        cutoff = Cutoff(began, began) if self.has_sources else Cutoff(record_time=began)
+        cutoffs = dict.fromkeys(self._journal.units, cutoff)
+        if not self._result.trouble:  # otherwise the next run needs the unread records to find their units
+            cutoffs |= {attribute_id(*attribute): cutoff for attribute in self._attributes}
+        self._tombstones.add(cutoffs, self.new_id)
+
+        result = self._finish(dry_run=False)
+        self._storage.delete(self._journal_name)
+        return result
+
+    def _find_units(self) -> bool:
+        """Add the units that the lake has now; return whether there are new ones."""
+        known = len(self._journal.units)
+        self._journal.units |= self._named
+        for unit, value in units_with(self.lake, self._attributes):
+            if not (self.keep_facts and unit.startswith("forgotten-")):
+                self._journal.units.add(unit)
+                self._matched.add(value)
+        return len(self._journal.units) > known
+
+    def _begin(self) -> Forgetter:
+        self._storage.replace(self._journal_name, msgspec.json.encode(self._journal))
+        return self._forgetter()
+
+    def _forgetter(self) -> Forgetter:
+        return Forgetter(
+            self._storage,
+            frozenset(self._journal.units),
+            clock=self.clock,
+            new_id=self.new_id,
+            rename=self._pseudonym if self.keep_facts else None,
+            mentions=self._mentions(),
+            on_found=self._add_tombstones,
+        )
+
+    def _mentions(self) -> Mentions:
+        return Mentions(self._journal.units, self._pseudonym, {metric.field for metric in self.metrics if metric.field})
+
+    def _pseudonym(self, text: str) -> str:
+        return f"forgotten-{hmac.digest(self._journal.key, text.encode(), hashlib.sha256).hex()[:32]}"
+
+    def _add_tombstones(self, found: RowsOfUnits) -> None:
+        if found.units:
+            self._tombstones.add({unit: Cutoff(event_time=time) for unit, time in found.units.items()}, self.new_id)
+
+    def _remove(self, forgetter: Forgetter) -> Counter[str]:
+        """Remove the units from all partitions; return the number of their rows by fate."""
+        found = RowsOfUnits()
+        self._result.remaining.clear()
+        self._result.rows.remaining.clear()
+        for lineage in lineages(self._storage):
+            try:
+                found.add(forgetter.forget(lineage.partition))
+            except DamagedFile as error:
+                self._result.remaining.append(f"partition {lineage.partition} was not changed: {error}")
+        self._result.rows.add(found)
+        return found.removed + found.renamed
+
+    def _count(self, forgetter: Forgetter, lineage: Lineage) -> RowsOfUnits:
+        while (manifest := lineage.newest()) is not None:
+            with suppress(Fenced), fencing(self._storage, manifest):  # workers have replaced a file
+                return forgetter.find(manifest)
+        return RowsOfUnits()
+
+    def _finish(self, *, dry_run: bool) -> Erased:
+        result = self._result
+        mentions = self._mentions()
+        for mention, count in result.rows.erased.items():
+            result.replaced[mention.column] += count
+        if files := erase_in_histories(self._storage, mentions, dry_run=dry_run):
+            result.replaced["history"] = files
+
+        mentioned = {mention.identifier for mention in (*result.rows.erased, *result.rows.remaining)}
+        result.not_found = sorted(self._named - result.rows.units.keys() - self._matched - mentioned)
+        result.remaining += map(_explain, sorted(result.rows.remaining))
+        result.remaining += unreachable_files(self._storage, mentions)
+        result.remaining += self._unsearchable(mentions)
+        result.notes += self._notes(dry_run=dry_run)
+        return result
+
+    def _unsearchable(self, mentions: Mentions) -> Iterator[str]:
+        used = {version for manifest in self._manifests for version in manifest.contracts}
+        restricted = [each for each in self._contracts if each.version in used and each.attributes is not None]
+        for name in sorted({name for name, _ in self.attributes}):
+            if flags := sorted({each.flag_key for each in restricted if name not in (each.attributes or ())}):
+                yield (
+                    f"closed windows of {', '.join(flags)} cannot be searched by {name}, since the flag file does not "
+                    "list it under attributes; look the units up in your own systems, and forget them by ID"
+                )
+
+        for name in set(self._storage.list(_JOURNALS)) - {self._journal_name}:
+            with suppress(FileNotFoundError):
+                if mentions.in_text(self._storage.read(name).decode()):
+                    yield f"{name} is the journal of an unfinished evidence forget; run that command again"
+
+    def _notes(self, *, dry_run: bool) -> Iterator[str]:
+        if short := sorted(each for each in self._named if len(each) < SHORTEST):
+            yield (
+                f"IDs of under {SHORTEST} characters, such as {short[0]}, are not searched in the texts and numbers of "
+                "other units' records."
+            )
+        if self.keep_facts:
+            yield from self._changed_metrics()
+            return
+
+        in_attributes = [mention for mention in sorted(self._result.rows.erased) if mention.column == "attributes"]
+        for identifier, _, name in in_attributes[:_MOST_HINTS]:
+            value = identifier if dry_run else self._pseudonym(identifier)
+            yield (
+                f"Other units name {identifier} in their attribute {name}; they stay, with a pseudonym in its place. "
+                f"To remove them too: evidence forget --attribute {shlex.quote(f'{name}={value}')}"
+            )
+
+    def _changed_metrics(self) -> Iterator[str]:
+        if names := sorted({metric.name for metric in self.metrics if metric.table}):
+            yield (
+                f"--keep-facts changes the metrics from tables ({', '.join(names)}): their rows no longer match the "
+                "renamed units. To keep a test's figures, save its readout first."
+            )
+
+
+def _explain(mention: Mention) -> str:
+    identifier, column, name = mention
+    if column == "unit_id":
+        return f"the ID of the unit {name} contains {identifier}; if it is the same person, forget that unit too"
+    if column == "attributes":
+        return (
+            f"other units have {identifier} in their attribute {name}; if it is the same person, forget them with "
+            f"--attribute {name}=VALUE"
+        )
+    return f"other units have {identifier} in the column {column}, which cannot be changed; forget these units too"

@@ -1,0 +1,58 @@
+"""Finds the units that a request to forget is about: those that have an attribute, such as a customer's ID."""
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+
+from contracts.wire_forms import standardized
+from unit_metrics.views import reading
+
+Attribute = tuple[str, str]
+"""Name and value."""
+
+_UNITS: Final = """
+WITH attributes AS (
+    SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM facts
+    UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM events
+    UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM unjoined
+    UNION ALL SELECT unit_id, unnest(map_entries(attributes), recursive := true) FROM unit_events
+    UNION ALL SELECT unit_id, unnest(attributes, recursive := true) FROM source.segments
+)
+SELECT DISTINCT unit_id, value FROM attributes SEMI JOIN wanted USING (key, value)
+"""
+# Unjoined records of formats 1 and 2 have their attributes only in the raw text.
+_RAW_RECORDS: Final = "SELECT unit_id, value FROM unjoined WHERE kind IS NULL"
+_AT_ONCE: Final = 10_000
+
+
+def units_with(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, str]]:
+    """Return the units that have one of the attributes in any row of the lake, each with the value."""
+    if not attributes:
+        return set()
+
+    def search(connection: Any) -> set[tuple[str, str]]:  # noqa: ANN401 - DuckDB's, which only the views import
+        connection.register("wanted", pa.table([*zip(*attributes, strict=True)], names=["key", "value"]))
+        units = set(connection.execute(_UNITS).fetchall())
+        connection.execute(_RAW_RECORDS)
+        while records := connection.fetchmany(_AT_ONCE):
+            for unit, text in records:
+                units.update((unit, value) for name, value in _attributes_in(text) if (name, value) in attributes)
+        return units
+
+    with reading(lake, search, flag_views=False) as units:
+        return units
+
+
+def _attributes_in(text: str) -> Iterator[Attribute]:
+    """Yield the attributes in the JSON of a record, as the worker reads them; the event may be in an envelope."""
+    with suppress(ValueError, RecursionError):
+        pending = [msgspec.json.decode(text)]
+        while pending:
+            if isinstance(body := pending.pop(), dict):
+                attributes = standardized("exposure", body)[0].get("attributes")
+                if isinstance(attributes, dict):
+                    yield from ((name, str(value)) for name, value in attributes.items())
+                pending += body.values()

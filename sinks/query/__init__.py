@@ -1,1 +1,0 @@
-"""The DuckDB views of the lake; `sinks.views` connects to them."""

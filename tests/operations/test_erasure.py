@@ -1,0 +1,168 @@
+"""After `evidence forget`, the ID is in no file of the lake, or the result says where it is."""
+
+import json
+import random
+from pathlib import Path
+from urllib.parse import quote
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from hypothesis import Phase, example, given, settings
+from hypothesis import strategies as st
+
+from operations.dead_letters.replay import ReplayLedger
+from operations.erasure import Erased, Erasure
+from tests.operations.topics.world import Killed, World
+from tests.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
+
+
+@pytest.fixture(autouse=True)
+def _no_concurrent_readers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Skip the pauses that let other processes finish listing a directory; nothing lists one meanwhile."""
+    monkeypatch.setattr("sinks.storage.local.LocalStorage.listing_s", 0)
+
+
+def forget(world: World, *ids: str, wait=lambda: "", **options) -> Erased:
+    return Erasure(world.lake, ids, clock=world.clock, new_id=world.new_id, **options).run(wait)
+
+
+def files_naming(world: World, identifier: str) -> list[str]:
+    """Decode every file below the lake, and search its name and content for each spelling."""
+    spellings = {identifier, quote(identifier, safe=""), json.dumps(identifier)[1:-1], repr(identifier.encode())[2:-1]}
+    found = []
+    for path in filter(Path.is_file, Path(world.lake).rglob("*")):
+        text = path.name + path.read_text(errors="replace")
+        if path.suffix in {".parquet", ".arrow"}:
+            rows = pq.ParquetFile(path).read() if path.suffix == ".parquet" else pa.ipc.open_file(path).read_all()
+            text += repr(rows.to_pylist()).replace("\\\\", "\\")
+        if any(spelling in text for spelling in spellings):
+            found.append(str(path.relative_to(world.lake)))
+    return found
+
+
+def publish_in_every_role(world: World, identifier: str, hour: int, rng: random.Random) -> None:
+    spelled = int(identifier) if identifier.isdigit() else identifier
+    roles = [
+        {"attributes": {"friend": spelled}},
+        {"attributes": {"page": f"/people/{quote(identifier, safe='')}/orders"}},
+        {"eventId": f"refund_{identifier}_{hour}"},
+        {"segments": [identifier]},
+        {"customerId": spelled},
+        {"note": {"text": f"called\n{identifier} back"}},
+    ]
+    for number, role in enumerate(roles):
+        unit = f"other_{hour}_{number}"
+        world.publish(
+            exposure(unit, hour, **role), outcome(unit, hour, **rng.choice(roles)), unit_event(unit, hour, **role)
+        )
+    world.publish(exposure(f"keyed_{hour}", hour), key=identifier.encode(), headers=[("who", identifier.encode())])
+    world.publish(exposure(spelled, hour), outcome(spelled, hour), unit_event(spelled, hour))
+    world.publish(b"{", key=identifier.encode())
+    world.publish(json.dumps({"unit_id": spelled}).encode(), outcome("invalid", hour, flagKey=identifier), key=b"k")
+
+
+IDS = st.one_of(
+    st.uuids(version=4).map(str),
+    st.integers(10**7, 10**18).map(str),
+    st.from_regex(r"[a-z]{2}[#|/'\"\\ %@ë用][a-z]{2}[0-9]{3}", fullmatch=True),
+)
+
+
+@settings(max_examples=2, phases=[Phase.explicit, Phase.generate])  # each takes seconds
+@given(identifier=IDS, keep_facts=st.booleans())
+@example(identifier="48151623", keep_facts=True)
+@example(identifier="zoë+1@example.com", keep_facts=False)
+@example(identifier="-1712345678.1234", keep_facts=False)
+def test_an_id_is_in_no_file_afterwards_and_other_units_stay(
+    tmp_path_factory: pytest.TempPathFactory, identifier: str, *, keep_facts: bool
+) -> None:
+    rng = random.Random(identifier)  # noqa: S311
+    world = World(tmp_path_factory.mktemp("erasure"))
+    for hour in (0, 100, 1, 101):  # closed, open, late, and after a change of the topics
+        if hour == 101:
+            world.cluster.grow(3)
+            world.adoption().apply()
+        publish_in_every_role(world, identifier, hour, rng)
+        world.work()
+    ledger = ReplayLedger(world.storage, "replay")
+    ledger.begin(["outcomes/0/1"], {}, changed={"set": {"unitId": identifier}})
+    ledger.finish(["outcomes/0/1"])
+    others = [
+        f"SELECT unit_id, {column} FROM {view} WHERE unit_id SIMILAR TO '(other|keyed).*' ORDER BY ALL"  # noqa: S608
+        for view, column in {"facts": "metrics", "all_events": "kind", "unjoined": "reason", "unit_events": "1"}.items()
+    ]
+    before = world.query(*others)
+    assert {name.partition("/")[0] for name in files_naming(world, identifier)} == {"replays", "segments", "tables"}
+
+    erased = forget(world, identifier, keep_facts=keep_facts)
+
+    assert (files_naming(world, identifier), erased.remaining, erased.not_found) == ([], [], [])
+    assert world.query(*others) == before
+    assert world.query("SELECT value FROM unjoined WHERE value <> '' AND NOT json_valid(value)") == []
+    world.work("everything")
+    world.assert_sound()
+
+
+def test_what_is_not_found_or_cannot_be_removed_is_named(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.contract = contract(FLAG + "# asked for by cust_0042\n")
+    world.publish(
+        exposure("cust_0042:chat", 0), exposure("u1", 0, attributes={"seats": 7, "mail": "jo.ann@example.com"})
+    )
+    world.work("everything")
+    world.storage.create_once("tables/facts/copy.parquet", b"")
+
+    erased = forget(world, "cust_0042", "7", "ann@example.com", "nobody")
+
+    assert erased.not_found == ["nobody"]
+    for place in ("attribute seats", "attribute mail", "unit cust_0042:chat", "flag file contracts/", "copy.parquet"):
+        assert sum(place in line for line in erased.remaining) == 1, place
+    assert world.query("SELECT attributes FROM facts WHERE unit_id = 'u1'") == [
+        ({"seats": "7", "mail": "jo.ann@example.com"},)
+    ]
+
+
+def test_a_customer_is_forgotten_with_the_units_that_a_flag_file_ties_to_them(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    refunds = "{event: refund, unit: customer_id, kind: mean, aggregate: count, window: 24h, goal: decrease}"
+    world.contract = contract(f"{FLAG}    refunds: {refunds}\n")
+    world.publish(exposure("chat_1", 0, attributes={"customer_id": "cust_0042"}), exposure("chat_2", 0))
+    world.work("everything")
+    forget(world, "cust_0042")
+    assert world.query("SELECT unit_id FROM facts") == [("chat_2",)]
+
+
+def test_a_request_that_was_killed_still_knows_its_units(tmp_path: Path) -> None:
+    def die() -> str:
+        raise Killed
+
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0, attributes={"customer": "cust_0042"}))
+    world.work()
+    world.publish(outcome("chat_1", 1))
+    with pytest.raises(Killed):
+        forget(world, attributes=[("customer", "cust_0042")], wait=die)
+    world.work()
+    forget(world, attributes=[("customer", "cust_0042")])
+    assert files_naming(world, "chat_1") == []
+
+
+def test_an_old_event_does_not_return_but_a_later_one_is_new(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0))
+    world.work()
+    forget(world, "chat_1")
+    world.publish(exposure("chat_1", 0), exposure("chat_1", 5))
+    world.work()
+    assert world.query("SELECT hour(event_time) FROM all_events") == [(5,)]
+
+
+def test_keeping_facts_says_that_metrics_from_tables_change(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    paid = "{table: paid.csv, columns: {unit: id, time: at}, kind: mean, aggregate: count, window: 24h, goal: increase}"
+    world.contract = contract(f"{FLAG}    paid: {paid}\n")
+    world.publish(exposure("chat_1", 0))
+    world.work("everything")
+    [note] = forget(world, "chat_1", keep_facts=True).notes
+    assert note.startswith("--keep-facts changes the metrics from tables (paid)")

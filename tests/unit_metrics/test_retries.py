@@ -1,0 +1,39 @@
+"""A read continues through the compactions of many partitions, and ends if something else is wrong."""
+
+from itertools import count, repeat
+
+import pytest
+
+from contracts.errors import FilesReplaced
+from unit_metrics.query.retries import PATIENCE_S, TRIES, again
+
+
+@pytest.fixture(autouse=True)
+def _no_pause(monkeypatch):
+    monkeypatch.setattr("unit_metrics.query.retries.PAUSE_S", 0)
+
+
+def failing_for(files):
+    """Return a read that fails for the next of an iterator's files, and succeeds once there is none."""
+
+    def read():
+        for file in files:
+            raise FilesReplaced(f"{file} was replaced")
+        return "rows"
+
+    return read
+
+
+def test_a_read_outlasts_the_compaction_of_every_partition():
+    assert again(failing_for(iter(range(48)))) == "rows"
+
+
+def test_a_file_that_is_missing_each_time_is_an_error():
+    assert again(failing_for(repeat("typo", TRIES - 1))) == "rows"
+    with pytest.raises(FilesReplaced, match="typo"):
+        again(failing_for(repeat("typo", TRIES)))
+
+
+def test_a_read_ends_if_compactions_never_do():
+    with pytest.raises(FilesReplaced):
+        again(failing_for(count()), clock=count(1, PATIENCE_S / 10).__next__)

@@ -1,0 +1,1 @@
+"""Who is compared in a test, and the values of their metrics. Start at `views.py`, which opens a lake in DuckDB."""

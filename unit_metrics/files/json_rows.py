@@ -1,0 +1,106 @@
+"""Reads the objects of JSON Lines, or of a JSON array, without holding the file in memory."""
+
+import json
+import re
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import closing
+from itertools import count, islice
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from pydantic_core import from_json
+
+from contracts.errors import UnreadableTable
+from contracts.limits import LINE_LENGTH
+from unit_metrics.files.delimited import BadRow, Reject
+from unit_metrics.files.listing import DataFile
+from unit_metrics.files.text import read_lines, read_pieces
+
+_SUFFIX: Final = re.compile(r".*\.(json|jsonl|ndjson)(\.gz|\.zst)?", re.IGNORECASE | re.DOTALL)
+_OBJECT_OR_ARRAY: Final = re.compile(r'\s*(\[\s*)?\{\s*"')
+_NO_LINES: Final = re.compile(r"\s*(\[|\{\s*\n)")
+_BETWEEN: Final = re.compile(r"[\s,\[\]]*")
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+
+
+class JsonRow(NamedTuple):
+    """An object. In an array, `line` is the number of the element."""
+
+    line: int
+    fields: dict[str, Any]
+    text: str
+
+
+def is_json(file: DataFile) -> bool:
+    """Return whether a text file is JSON, by its name or its first characters."""
+    if _SUFFIX.fullmatch(file.name):
+        return True
+    is_pipe = file.bucket is None and not Path(file.name).is_file()  # which can be read only once
+    return not is_pipe and not file.is_parquet() and bool(_OBJECT_OR_ARRAY.match(_beginning(file)))
+
+
+def read_objects(file: DataFile, reject: Reject) -> Generator[JsonRow, None, None]:
+    """Yield all objects. A bad line is rejected; an array that is broken raises UnreadableTable."""
+    if _NO_LINES.match(_beginning(file)):
+        yield from _read_elements(file, reject)
+        return
+    for number, line in enumerate(read_lines(file), 1):
+        if text := line.strip():
+            fields = _parse(text)
+            if isinstance(fields, dict):
+                yield JsonRow(number, fields, text)
+            else:
+                reject(BadRow(file.name, number, "the line is not a JSON object; write one object per line"))
+
+
+def flatten(fields: Mapping[str, Any], prefix: str = "") -> dict[str, str | None]:
+    """Return the values as text, by their paths. A list is one value."""
+    cells: dict[str, str | None] = {}
+    for name, value in fields.items():
+        if isinstance(value, dict):
+            cells |= flatten(value, f"{prefix}{name}.")
+        elif value is not None:
+            cells[prefix + name] = value if isinstance(value, str) else json.dumps(value)
+    return cells
+
+
+def _beginning(file: DataFile) -> str:
+    with closing(read_pieces(file)) as pieces:
+        return "".join(islice(pieces, 2))
+
+
+def _parse(text: str) -> object:
+    try:
+        return from_json(text)
+    except ValueError:
+        pass
+    try:  # it may have half a surrogate pair, as texts do that were cut
+        return from_json(_SURROGATE.sub("\ufffd", json.dumps(json.loads(text), ensure_ascii=False)))
+    except (ValueError, RecursionError):
+        return None
+
+
+def _read_elements(file: DataFile, reject: Reject) -> Iterator[JsonRow]:
+    decoder = json.JSONDecoder()
+    pieces = read_pieces(file)
+    text = ""
+    start = 0
+    for number in count(1):
+        while len(text) - start <= LINE_LENGTH and (piece := next(pieces, None)) is not None:
+            text = text[start:] + piece
+            start = 0
+        start = _BETWEEN.match(text, start).end()  # type: ignore[union-attr]  # it matches empty text
+        if start == len(text):
+            return
+        try:
+            _, end = decoder.raw_decode(text, start)
+        except (ValueError, RecursionError):
+            problem = f"element {number:,} is not valid JSON, or has over {LINE_LENGTH:,} characters"
+            raise UnreadableTable(f"{file.name}: {problem}; export an array of objects, or one per line") from None
+
+        fields = _parse(text[start:end])
+        if isinstance(fields, dict):
+            yield JsonRow(number, fields, text[start:end])
+        else:
+            reject(BadRow(file.name, number, "the element is not an object; export an array of objects"))
+        start = end

@@ -1,0 +1,328 @@
+"""Reads CSV, JSON and Parquet files as tables whose columns can be interpreted as IDs, times and numbers."""
+# ruff: noqa: S608 - SQL is composed of names and texts that `quoted` or `literal` escaped
+
+import glob
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import duckdb
+import pyarrow as pa
+
+from contracts.errors import UnreadableTable, lack_of_space
+from contracts.limits import MESSAGE_LENGTH, TABLE_COLUMNS
+from contracts.text import safe, shortened
+from sinks.sql_text import literal, quoted
+from sinks.storage import parallel
+from unit_metrics.files.cells import CURRENCY, NUMBER, Meaning, as_value, trimmed, values_and_words, without_currency
+from unit_metrics.files.delimited import BadRow, Csv, Reject, fold, refuse
+from unit_metrics.files.json_rows import flatten, is_json, read_objects
+from unit_metrics.files.listing import DataFile
+from unit_metrics.files.text import cite, read_lines
+from unit_metrics.query.session import open_database
+
+_BATCH: Final = 20_000
+_CELLS: Final = 200_000
+_SUFFIXES: Final = ("", "_word")  # of the two columns that `values_and_words` gives
+_SAMPLE: Final = 1_000
+_FOLDER: Final = re.compile(r"/(\w+)=[^/]*(?=/)")
+
+
+class Column(NamedTuple):
+    """A column of a sheet."""
+
+    title: str
+    cell: str
+    """Its name in the sheet's SQL."""
+    sql_type: str
+
+    @property
+    def text(self) -> str:
+        """The cell as text in SQL. Unlike `cell`, it keeps words that may also mean no value, such as `NA`."""
+        return f"coalesce({self.cell}, {self.cell}_word)" if self.sql_type == "VARCHAR" else f"{self.cell}::VARCHAR"
+
+
+class Reading(NamedTuple):
+    """A column, and the notation that fits it best."""
+
+    column: Column
+    meaning: Meaning
+    value: str
+    """SQL; NULL where the cell is empty or does not fit."""
+    misfits: int
+
+    def complaint(self, cell: object) -> str:
+        """Say why a cell does not fit."""
+        problem = f"{cite(cell)} in the column {cite(self.column.title)} is not {self.meaning.noun}"
+        return f"{problem}; correct it, or save it as {self.meaning.example}"
+
+
+@dataclass(frozen=True, slots=True)
+class Sheet:
+    """A CSV or JSON file, or Parquet files with one schema. Besides its columns, `rows` has `file` and `line`."""
+
+    connection: duckdb.DuckDBPyConnection
+    name: str
+    rows: str
+    columns: Sequence[Column]
+    may_group_with_dots: bool = False
+
+    def column(self, title: str) -> Column:
+        return self.columns[find_column(self.name, title, [column.title for column in self.columns])]
+
+    def select(self, columns: str, clauses: str = "") -> list[tuple[Any, ...]]:
+        """Return the rows of a small query."""
+        with _explained(self.name):
+            return [*self.connection.execute(f"SELECT {columns} FROM {self.rows} {clauses}").fetchall()]
+
+    def batches(self, columns: str, clauses: str = "") -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a query of any size."""
+        with _explained(self.name):
+            yield from self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").to_arrow_reader(_BATCH)
+
+    def records(self, columns: str) -> Iterator[dict[str, Any]]:
+        """Yield the same one by one, by the names of the columns."""
+        for batch in self.batches(columns):
+            names = batch.schema.names
+            for values in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+                yield dict(zip(names, values, strict=True))
+
+    def interpret(self, column: Column, meaning: Meaning) -> Reading:
+        """Choose the notation that fits most cells. Raises UnreadableTable if two fit as well and disagree."""
+        notations = self.notations(column, meaning)
+        if not notations:
+            found = shortened(column.sql_type, MESSAGE_LENGTH)
+            raise UnreadableTable(f"{self.name} has {found} in the column {cite(column.title)}, not {meaning.noun}")
+
+        standard, *others = notations
+        misfits = {standard: self._count_misfits(column, notations[standard])}
+        is_doubtful = meaning is NUMBER and self.may_group_with_dots
+        if misfits[standard] or is_doubtful:
+            misfits |= {name: self._count_misfits(column, notations[name]) for name in others}
+
+        best, *rivals = (name for name, count in misfits.items() if count == min(misfits.values()))
+        if best != standard or is_doubtful:
+            for rival in rivals:
+                self._check_agreement(column, meaning, {best: notations[best], rival: notations[rival]})
+        return Reading(column, meaning, notations[best], misfits[best])
+
+    def notations(self, column: Column, meaning: Meaning) -> Mapping[str, str]:
+        """Return the ways to read a column. Numbers may have the currency sign that most of the first cells have."""
+        cell = column.cell
+        if meaning is NUMBER and column.sql_type == "VARCHAR":
+            first = f"(SELECT {cell} FROM {self.rows} WHERE regexp_matches({cell}, '[1-9]') LIMIT {_SAMPLE})"
+            [(sign,)] = replace(self, rows=first).select(f"mode(regexp_extract({cell}, '{CURRENCY}'))")
+            cell = without_currency(cell, sign) if sign else cell
+        return meaning.notations(cell, column.sql_type)
+
+    def read(self, title: str, meaning: Meaning) -> Reading:
+        """Interpret a column of which every cell must fit."""
+        reading = self.interpret(self.column(title), meaning)
+        if reading.misfits:
+            cell = reading.column.cell
+            [(file, line, text)] = self._first(cell, f"{cell} IS NOT NULL AND {reading.value} IS NULL")
+            refuse(BadRow(file, line, reading.complaint(text)))
+        return reading
+
+    def _count_misfits(self, column: Column, value: str) -> int:
+        [(count,)] = self.select(f"count({column.cell}) - count({value})")
+        return int(count)
+
+    def _check_agreement(self, column: Column, meaning: Meaning, notations: Mapping[str, str]) -> None:
+        for file, line, text in self._first(column.cell, " <> ".join(notations.values())):
+            problem = f"{cite(text)} in the column {cite(column.title)} may be read as {' or '.join(notations)}"
+            refuse(BadRow(file, line, f"{problem}; save it as {meaning.example}"))
+
+    def _first(self, cell: str, condition: str) -> list[tuple[Any, ...]]:
+        return self.select(f"file, line, {cell}::VARCHAR", f"WHERE {condition} ORDER BY file, line LIMIT 1")
+
+
+@contextmanager
+def scratch_database() -> Iterator[duckdb.DuckDBPyConnection]:
+    """Open a database for sheets, which spills to a temporary folder."""
+    with _explained("the data"), closing(open_database()) as connection:
+        yield connection
+
+
+@contextmanager
+def open_sheets(files: Sequence[DataFile], titles: Collection[str]) -> Iterator[list[Sheet]]:
+    """Read some columns of files into a database of their own."""
+    with scratch_database() as connection:
+        yield read_sheets(connection, files, titles)
+
+
+def read_sheets(
+    connection: duckdb.DuckDBPyConnection,
+    files: Sequence[DataFile],
+    titles: Collection[str],
+    *,
+    keep_others: bool = False,
+    reject: Reject = refuse,
+) -> list[Sheet]:
+    """Read files that must have columns with these titles. Their other columns are only kept on request."""
+    is_parquet = dict(zip(files, parallel(DataFile.is_parquet, files), strict=True))
+    parquet = [file for file in files if is_parquet[file]]
+    texts = [file for file in files if not is_parquet[file]]
+    if bucket := next((file.bucket for file in parquet if file.bucket), None):
+        connection.register_filesystem(bucket)
+
+    sheets = [*_open_parquet(connection, parquet)]
+    for number, file in enumerate(texts):
+        if is_json(file):
+            sheets += _load_json(connection, f"sheet_{number}", file, reject)
+            continue
+        with closing(read_lines(file)) as lines, _explained(file.name):
+            text = Csv(file.name, lines, titles)
+            if not text.header:
+                continue
+            places = {find_column(file.name, title, text.header) for title in titles}
+            if keep_others:
+                places.update(range(len(text.header)))
+            sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(places), reject))
+    return sheets
+
+
+def find_column(file: str, title: str, header: Sequence[str]) -> int:
+    """Return the index of a column; capitals and surrounding spaces matter only if two columns differ in them."""
+    exact = [index for index, name in enumerate(header) if name == title]
+    places = exact or [index for index, name in enumerate(header) if fold(name) == fold(title)]
+    if len(places) > 1:
+        raise UnreadableTable(f"{file} has {len(places)} columns named {cite(title)}; rename all but one")
+    if not places:
+        names = shortened(safe(", ".join(header)), MESSAGE_LENGTH)
+        raise UnreadableTable(f"{file} has no column {cite(title)}; it has: {names}")
+    return places[0]
+
+
+def _load_csv(
+    connection: duckdb.DuckDBPyConnection, table: str, text: Csv, places: Sequence[int], reject: Reject
+) -> Sheet:
+    columns = [Column(text.header[place].strip(), f"c{place}", "VARCHAR") for place in places]
+    names = [column.cell + suffix for column in columns for suffix in _SUFFIXES]
+    _create_table(connection, table, text.file, names)
+
+    rows = text.rows(reject)
+    while batch := _next_batch(rows, len(text.header), places):
+        connection.from_arrow(batch).insert_into(table)
+
+    return Sheet(connection, text.file, table, columns, text.may_group_with_dots)
+
+
+def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: Reject) -> Iterator[Sheet]:
+    """Yield the sheet of a file that has fields. Each path of a nested field is a column."""
+    _create_table(connection, table, file.name, [])
+    columns: dict[str, Column] = {}
+    rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
+    while batch := [*islice(rows, _BATCH // 10)]:
+        titles = {title: None for _, cells in batch for title in cells}
+        if len(columns.keys() | titles) > TABLE_COLUMNS:
+            raise UnreadableTable(f"{file.name} has over {TABLE_COLUMNS:,} different fields; export fewer")
+        for title in titles:
+            if title not in columns:
+                columns[title] = Column(title, f"c{len(columns)}", "VARCHAR")
+                for suffix in _SUFFIXES:
+                    connection.execute(f"ALTER TABLE {table} ADD COLUMN {columns[title].cell}{suffix} VARCHAR")
+
+        arrays = {"line": pa.array([line for line, _ in batch], pa.int64())}
+        for title, column in columns.items():
+            arrays |= _stored(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
+        connection.from_arrow(pa.table(arrays)).insert_into(table)
+    if columns:
+        yield Sheet(connection, file.name, table, [*columns.values()])
+
+
+def _create_table(connection: duckdb.DuckDBPyConnection, table: str, file: str, cells: Sequence[str]) -> None:
+    """Create a sheet's table. `file` is a generated column, since a subquery slows down queries of wide tables."""
+    columns = [f"file VARCHAR AS ({literal(file)})", "line BIGINT", *(f"{cell} VARCHAR" for cell in cells)]
+    connection.execute(f"CREATE OR REPLACE TABLE {table} ({', '.join(columns)})")
+
+
+def _stored(cell: str, texts: Sequence[str | None], *, has_nulls: bool) -> dict[str, pa.Array]:
+    arrays = values_and_words(pa.array(texts, pa.string()), has_nulls=has_nulls)
+    return {cell + suffix: array for suffix, array in zip(_SUFFIXES, arrays, strict=True)}
+
+
+def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, places: Sequence[int]) -> pa.Table:
+    lines = []
+    cells = []  # flat: a list per row would keep the garbage collector busy
+    for line, row in islice(rows, _CELLS // width):
+        lines.append(line)
+        cells += row[:width]
+    arrays = {"line": pa.array(lines, pa.int64())}
+    for place in places:
+        arrays |= _stored(f"c{place}", cells[place::width], has_nulls=False)
+    return pa.table(arrays)
+
+
+def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile]) -> Iterator[Sheet]:
+    """Yield a sheet for each schema, so that no type is coerced and a missing column is not read as empty."""
+    if not files:
+        return
+    with _explained("a Parquet file"):
+        groups = connection.sql(f"""
+            SELECT list(file_name ORDER BY file_name) AS names FROM (
+                SELECT file_name, list_sort(list((name, type, converted_type, logical_type, scale))) AS fields
+                FROM parquet_schema({_listed([file.name for file in files])}) GROUP BY file_name
+            ) GROUP BY fields ORDER BY names""").fetchall()
+
+    for (names,) in groups:
+        with _explained(names[0]):
+            source = f"read_parquet({_listed(names)}, filename = 'evidence file', hive_partitioning = false)"
+            relation = connection.sql(f'SELECT * EXCLUDE ("evidence file") FROM {source}')
+
+        stored = zip(relation.columns, relation.types, strict=True)
+        found = {title: _parquet_cell(f"stored.{quoted(title)}", str(sql_type)) for title, sql_type in stored}
+        for key in _FOLDER.findall(f"/{names[0]}"):  # a folder such as day=2026-06-07 adds a column, but replaces none
+            if fold(key) not in map(fold, found):
+                folder = f"""url_decode(regexp_extract('/' || "evidence file", '.*/{key}=([^/]*)/', 1))"""
+                found[key] = trimmed(f"nullif({folder}, '__HIVE_DEFAULT_PARTITION__')"), "VARCHAR"
+
+        columns = []
+        cells = ['"evidence file" AS file', "file_row_number + 1 AS line"]
+        for place, (title, (cell, sql_type)) in enumerate(found.items()):
+            column = Column(title, f"c{place}", sql_type)
+            columns.append(column)
+            if sql_type == "VARCHAR":
+                cells += [f"{cell} AS {column.cell}_word", f"{as_value(cell)} AS {column.cell}"]
+            else:
+                cells.append(f"{cell} AS {column.cell}")
+
+        sheet = Sheet(connection, names[0], f"(SELECT {', '.join(cells)} FROM {source} AS stored)", columns)
+        if sheet.select("line", "LIMIT 1"):  # writers give files without rows any schema
+            yield sheet
+
+
+def _parquet_cell(column: str, sql_type: str) -> tuple[str, str]:
+    """Return a cell with NULL for no value, and its type."""
+    match sql_type:
+        case "BLOB":
+            return trimmed(f"decode({column})"), "VARCHAR"
+        case "VARCHAR" | '"NULL"':
+            return trimmed(f"{column}::VARCHAR"), "VARCHAR"
+        case "FLOAT" | "DOUBLE":
+            return f"CASE WHEN NOT isnan({column}) THEN {column} END", sql_type
+        case _:
+            return column, sql_type
+
+
+def _listed(names: Sequence[str]) -> str:
+    """Return file names as a list in SQL, escaped so that none is a pattern."""
+    escaped = (name if "://" in name else glob.escape(name) for name in names)
+    return f"[{', '.join(map(literal, escaped))}]"
+
+
+@contextmanager
+def _explained(file: str) -> Iterator[None]:
+    try:
+        yield
+    except (duckdb.Error, OSError) as error:
+        if full := lack_of_space(error):
+            raise full from None
+        lines = str(error).partition("\nLINE ")[0].strip().splitlines()
+        cause = lines[0]
+        if cause.startswith("Traceback"):  # raised by a bucket
+            cause = lines[-1].partition(": ")[2]
+        raise UnreadableTable(f"{file} cannot be read: {shortened(safe(cause), MESSAGE_LENGTH)}") from None

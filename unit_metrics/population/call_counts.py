@@ -1,0 +1,95 @@
+"""Counts what became of the requests in the metric windows of entries."""
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from sinks.formats.arrays import Booleans
+from unit_metrics.query.metrics import MOST_COUNTED
+from unit_metrics.unit_values.entering import AT_ENTRY, Entering
+from unit_metrics.unit_values.pairs import Events, Pairs, least
+from unit_metrics.unit_values.requests import find_last_attempts
+
+
+class _Roles:
+    """What each exposure is to its request. A request counts where its last attempt is."""
+
+    def __init__(self, exposures: Events) -> None:
+        failed = exposures["failed"]
+        cancelled = exposures["cancelled"]
+        last_attempts = find_last_attempts(
+            exposures.unit,
+            exposures["variation"],
+            exposures["trace"],
+            exposures["time"],
+            failed=failed,
+            cancelled=cancelled,
+        )
+        self.is_attempt = ~exposures["is_evaluation"]
+        self.is_last = self.is_attempt & (last_attempts == np.arange(len(last_attempts)))
+        self.is_answered = self.is_attempt & ~failed & ~cancelled
+        self.is_retried = (failed | cancelled) & ~self.is_last
+
+        self.ends_fallback = np.zeros(len(last_attempts), bool)
+        self.ends_fallback[last_attempts[exposures["fell_back"]]] = True
+
+
+def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[tuple[int, int]]) -> dict[str, Any]:
+    """Return the columns of entries that their exposures determine. `calls` counts requests.
+
+    `windows` are the lengths of the metric windows in µs. `routes` has the number of a compared variation and a window
+    for each column `ran_…`.
+    """
+    calls = entering.calls
+    roles = _Roles(calls)
+    pairs = entering.beside(calls, range(max(windows)))
+    requests = pairs.having(roles.is_last)
+
+    has_crossed = calls["variation"].take(pairs.event) != entering.variation.take(pairs.entry)
+    fallbacks = requests.having(roles.ends_fallback).counts
+    failures = requests.having(calls["failed"]).counts
+
+    at_entry = filter(AT_ENTRY.fullmatch, calls.table.column_names)
+    columns = {name: calls.table[name].take(entering.rows) for name in at_entry} | {
+        "entered_at": entering.time,
+        "scopes": entering.scopes,
+        "evaluations": pairs.having(~roles.is_attempt).counts,
+        "attempts": pairs.having(roles.is_attempt).counts,
+        "retries": pairs.having(roles.is_retried).counts,
+        "cache_hits": pairs.having(calls["is_cache_hit"] & roles.is_answered).counts,
+        "calls": requests.counts,
+        "unanswered": requests.having(~roles.is_answered).counts,
+        "fallbacks": fallbacks,
+        "fallback": fallbacks > 0,
+        "failures": failures,
+        "failed": failures > 0,
+        "cancelled": requests.having(calls["cancelled"]).counts > 0,
+        "route_drift": pairs.having(calls["has_drifted"]).counts > 0,
+        "crossover": pairs.where(has_crossed).counts > 0,
+        "active_seconds": (-least(-pairs.age, pairs.entry, pairs.entry_count) // 1_000_000).astype(np.int32),
+    }
+
+    within = {window: pairs.where(pairs.age < window) for window in windows}
+    for window, own in within.items():
+        steps = own.having(roles.is_answered)
+        columns[f"steps_{window}"] = _small_counts(steps)
+        columns[f"answers_{window}"] = _small_counts(steps.having(roles.is_last))
+    for route, window in routes:
+        served = _preferring(within[window], roles.is_answered | roles.is_last)
+        ran = served.having(calls["routes"] & (1 << route) > 0).counts
+        columns[f"ran_{route}_{window}"] = np.rint(100.0 * ran / served.counts).astype(np.uint8)
+    return columns
+
+
+def _small_counts(pairs: Pairs) -> npt.NDArray[np.uint8]:
+    return np.minimum(pairs.counts, MOST_COUNTED).astype(np.uint8)
+
+
+def _preferring(pairs: Pairs, is_marked: Booleans) -> Pairs:
+    """Return the pairs whose events have a mark, and all pairs of the entries without any."""
+    marked = pairs.having(is_marked)
+    if marked.counts.all():
+        return marked
+    return pairs.where(is_marked.take(pairs.event) | (marked.counts == 0).take(pairs.entry))

@@ -1,0 +1,222 @@
+"""A candidate beside control: their units, the weight of each, and whose metrics count."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Generic, NamedTuple, TypeVar
+
+import numpy as np
+
+from contracts.aggregates import traits
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.flags import Metric, Ratio
+from unit_metrics.population.entries import Group
+from unit_metrics.population.history import History
+from unit_metrics.population.horizon import Horizon
+from unit_metrics.population.periods import Minutes, Period, find_periods
+from unit_metrics.population.silences import find_own_silences, find_silences, find_stops
+from unit_metrics.population.threads import map_in_threads
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.population.values import Floats, Values, ratio_of, reports_each_step, values_of
+
+_T = TypeVar("_T")
+
+
+class Both(NamedTuple, Generic[_T]):
+    """Something of control, and the same of the candidate."""
+
+    control: _T
+    candidate: _T
+
+
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    """A metric in a cohort."""
+
+    values: Both[Values]
+    uncovered: Sequence[Span] = ()
+    """The entry times of units for which the source delivered nothing that joins; their values are unknown."""
+    uncovered_units: int = 0
+    pending_units: int = 0
+    """Units whose window has not ended yet."""
+    stopped_since: Both[int | None] = Both(None, None)  # noqa: RUF009 - immutable
+    """From which entry time on a variation has had no rows, while the other has."""
+    interrupted: Sequence[Span] = ()
+    """The entry times of units whose window was cut short; their values are left out."""
+
+
+@dataclass(frozen=True)
+class Cohort:
+    """The units that entered control or one candidate in one scope."""
+
+    history: History
+    horizon: Horizon
+    names: Both[str]
+    groups: Both[Group]
+
+    @cached_property
+    def periods(self) -> list[Period]:
+        edits = [allocation.used.until for allocation in self.history.allocations[:-1] if allocation.used]
+        edits += self.history.shared_changes(self.names.candidate)
+        return find_periods(self.groups.control.entered_at, self.groups.candidate.entered_at, edits)
+
+    @property
+    def is_concurrent(self) -> bool:
+        """Whether both variations ever got units at the same time. If not, their values can only be described."""
+        return any(period.weight for period in self.periods)
+
+    @cached_property
+    def weights(self) -> Both[Floats]:
+        """The weight of each unit: in each period, the weights of each variation add up to that of the period."""
+        if not self.is_concurrent:
+            return Both(*(np.ones(len(group)) for group in self.groups))
+        weights = np.array([period.weight for period in self.periods])
+        units = np.array([[period.control, period.candidate] for period in self.periods]).T
+        return Both(*(np.repeat(weights / np.maximum(counts, 1), counts) for counts in units))
+
+    @cached_property
+    def request_weights(self) -> Both[Floats]:
+        """The same, but 0 for units that were only assigned, and made no request."""
+        if all(group["calls"].all() for group in self.groups):
+            return self.weights
+        return Both(*(own * (group["calls"] > 0) for group, own in zip(self.groups, self.weights, strict=True)))
+
+    @cached_property
+    def stops(self) -> Both[list[Span]]:
+        """The times in which each variation got no traffic while others did, as after a rollback or a full rollout."""
+        traffic, times = self.history.traffic, self.history.traffic.slot_times
+        everything = traffic.by_slot(np.ones(len(traffic.calls), bool))
+
+        # A unit's calls come together, so it takes more of them to be sure.
+        calls = np.concatenate([group["attempts"] + group["evaluations"] for group in self.groups]).astype(np.float32)
+        burst = float(calls @ calls / max(calls.sum(), 1)) or 1.0
+
+        def stops_of(name: str) -> Iterator[Span]:
+            for run in find_stops(everything, traffic.by_slot(traffic.of(name)), burst):
+                yield Span(int(times[run.start]), int(times[run.stop]) if run.stop < len(times) else ALWAYS.until)
+
+        return Both(*([*stops_of(name)] for name in self.names))
+
+    def map(self, function: Callable[..., _T], *arguments: Iterable[object]) -> Both[_T]:
+        """Call a function with the arguments of control, and at the same time with those of the candidate."""
+        return Both(*map_in_threads(function, *arguments, rows=min(len(group) for group in self.groups)))
+
+    def measure(self, metric: Metric | Ratio, *, so_far: bool = False) -> Measurement:
+        """Return the values of the units whose window has ended, was not interrupted, and is covered by its source.
+
+        With `so_far`, windows need not have ended, and may be interrupted. That serves to look for harm.
+        """
+        if isinstance(metric, Ratio):
+            numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
+            worse = max(numerator, denominator, key=lambda part: (part.uncovered_units, part.pending_units))
+            stopped_since = Both(
+                *(one or other for one, other in zip(numerator.stopped_since, denominator.stopped_since, strict=True))
+            )
+            return replace(
+                worse, values=Both(*map(ratio_of, numerator.values, denominator.values)), stopped_since=stopped_since
+            )
+
+        duration = _time_to_settle(metric) if so_far else metric.window_us
+        interrupted = [] if so_far else self._interrupted(metric)
+        left_out = [Span(0, self.horizon.known_since(metric, self.history)), *interrupted]
+
+        per_step = reports_each_step(self.groups.control, metric)
+
+        def measure_group(group: Group, weights: Floats) -> tuple[Values, int]:
+            counts = np.ones(len(group), bool)
+            for span in left_out:
+                counts[group.rows_in(span)] = False
+            has_ended = group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration
+            pending_units = int(np.count_nonzero(weights[counts & ~has_ended]))
+            return values_of(group, metric, counts & has_ended, per_step=per_step), pending_units
+
+        measured = self.map(measure_group, self.groups, self.weights)
+        values = Both(*(own for own, _ in measured))
+        pending_units = sum(pending for _, pending in measured)
+        uncovered, stopped_since = self._find_uncovered(metric, values)
+        uncovered_units = 0
+        for group, own, weights in zip(self.groups, values, self.weights, strict=True):
+            for rows in map(group.rows_in, uncovered):
+                uncovered_units += int(np.count_nonzero(weights[rows][own.is_due[rows]]))
+                own.is_due[rows] = False
+        return Measurement(values, uncovered, uncovered_units, pending_units, stopped_since, interrupted)
+
+    def _interrupted(self, metric: Metric) -> list[Span]:
+        """Return the entry times of the windows that a stop cuts short in one variation. They are dropped in both."""
+        reach = min(metric.window_us, self._activity)
+        times = [self.history.span.until, *(stop.since for stops in self.stops for stop in stops)]
+        return [Span(time - reach, time) for time in times]
+
+    @cached_property
+    def _activity(self) -> int:
+        """How long after their entry 99% of units have made their last call: minutes for conversations, in µs."""
+        seconds = np.concatenate([group["active_seconds"] for group in self.groups])
+        active = seconds[seconds > 0]
+        rank = len(active) - len(seconds) // 100 - 1
+        return int(np.partition(active, rank)[rank]) * 1_000_000 if rank >= 0 else 0
+
+    @cached_property
+    def _minutes(self) -> Minutes:
+        return Minutes.of(*(group.entered_at for group in self.groups))
+
+    def _find_uncovered(self, metric: Metric, values: Both[Values]) -> tuple[list[Span], Both[int | None]]:
+        """Return the entry times for which a source lacks rows, and since when it has none for one variation."""
+        units, rows = np.zeros((2, 2, len(self._minutes.starts)), np.int64)
+        for side, (group, own) in enumerate(zip(self.groups, values, strict=True)):
+            units[side] = self._minutes.count(group.entered_at, own.is_due)
+            rows[side] = self._minutes.count(group.entered_at, own.is_due & own.is_read)
+
+        has_units = units.any(axis=0)
+        starts, units, rows = self._minutes.starts[has_units], units[:, has_units], rows[:, has_units]
+        runs = find_silences(units.sum(axis=0), rows.sum(axis=0))
+
+        stopped_since: list[int | None] = [None, None]
+        has_cleared = any((own.is_read & (own.total == 0)).any() for own in values)
+        for side in np.flatnonzero(must_deliver(metric, has_cleared=has_cleared)).tolist():
+            own_runs = find_own_silences(units[side], rows[side], units[1 - side], rows[1 - side])
+            runs += own_runs if metric.missing is not None else []  # without it, such units have no value anyway
+            if own_runs and own_runs[-1].stop == len(starts):
+                stopped_since[side] = int(starts[own_runs[-1].start])
+        spans = [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
+
+        # A long window has rows on either side of missing days. It is unknown if they are over a quarter of it.
+        quarter = metric.window_us // 4
+        for days in self.horizon.missing_days.get(metric.name, ()) if len(starts) else ():
+            span = Span(days.since - 3 * quarter, days.until - quarter).within(
+                Span(int(starts[0]), int(starts[-1]) + MINUTE)
+            )
+            if days.length > quarter and span.length:
+                spans.append(span)
+        return _merged(spans), Both(*stopped_since)
+
+
+def must_deliver(metric: Metric, *, has_cleared: bool) -> Both[bool]:
+    """Return of which variations a silence is a gap. Any other silence may be a result.
+
+    `has_cleared` is whether the source has ever reported a 0 or `false`. A guardrail that has not only reports harm.
+    """
+    if metric.missing is None:
+        return Both(control=True, candidate=True)
+    if metric.reads == "guardrail" and not has_cleared:
+        return Both(control=False, candidate=False)
+    return Both(metric.goal == "increase", metric.goal == "decrease")  # the silence that would flatter the candidate
+
+
+def _merged(spans: Sequence[Span]) -> list[Span]:
+    merged: list[Span] = []
+    for span in sorted(spans):
+        if merged and span.since <= merged[-1].until:
+            merged[-1] = Span(merged[-1].since, max(merged[-1].until, span.until))
+        else:
+            merged.append(span)
+    return merged
+
+
+def is_awaited(metric: Metric) -> bool:
+    """Return whether a metric is the share of units with a success. A slower variation seems worse so far."""
+    return metric.kind == "proportion" and metric.goal == "increase" and traits(metric.aggregate).grows
+
+
+def _time_to_settle(metric: Metric) -> int:
+    """Return how long after its entry a unit's value so far can be compared, in µs."""
+    return min(metric.window_us, metric.after_us + (DAY if is_awaited(metric) else HOUR))

@@ -1,0 +1,218 @@
+"""Reads calls and readings from the lake once, and reduces them to entries slice by slice."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import product
+from typing import Final
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+
+from contracts.flags import Metric, unit_kind
+from unit_metrics.population.call_counts import describe_calls
+from unit_metrics.population.history import History
+from unit_metrics.population.progress import Meter, Progress, no_progress
+from unit_metrics.population.routes import reported_routes
+from unit_metrics.population.single_calls import interchangeable_versions
+from unit_metrics.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
+from unit_metrics.population.traffic import Span
+from unit_metrics.query.metrics import Column, EventName, Source, sources_of
+from unit_metrics.query.session import with_threads
+from unit_metrics.query.templates import render
+from unit_metrics.query.together import together
+from unit_metrics.unit_values.aftermaths import Aftermaths
+from unit_metrics.unit_values.entering import AT_ENTRY, Entering, count_members
+from unit_metrics.unit_values.measuring import measure
+from unit_metrics.unit_values.pairs import number_units
+
+_SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
+
+_BATCH: Final = 250_000  # rows
+_MOST_THREADS: Final = 4  # each holds the arrays of one slice
+
+_SPANS: Final = pa.list_(pa.list_(pa.int64()))
+
+
+@dataclass(frozen=True, slots=True)
+class EntryQuery:
+    """Which entries to read."""
+
+    scopes: Mapping[str, Sequence[Span]]
+    """By name; at most eight. A unit has one entry in each scope in which it was exposed."""
+    variations: Sequence[str]
+    """Those that are compared; control is first."""
+    unit: str | None = None
+    """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
+    attributes: Sequence[str] = ()
+    ids: Sequence[str] = ()
+    """Attributes with too many values to keep; entries have their hashes."""
+    segments: Sequence[str] = ()
+    """Names in the `segments` of exposures; at most eight."""
+    by_unit: Collection[EventName] = ()
+    """The events that may name no flag."""
+    with_ids: bool = False
+    """Whether entries have the ID of their unit, and the single values of all metrics that compare calls."""
+    only: str | None = None
+    """The ID of a unit, to read no others."""
+
+    @property
+    def scope_bits(self) -> Iterator[tuple[int, int]]:
+        """Each time at which a scope begins or ends, with a bit for each scope that lasts until then."""
+        for time in sorted({time for spans in self.scopes.values() for span in spans for time in span}):
+            lasts = (any(span.since < time <= span.until for span in spans) for spans in self.scopes.values())
+            yield time, sum(1 << number for number, is_lasting in enumerate(lasts) if is_lasting)
+
+
+@dataclass(frozen=True)
+class EntryReader:
+    """Reads the entries of one query."""
+
+    connection: duckdb.DuckDBPyConnection
+    history: History
+    query: EntryQuery
+    progress: Progress = no_progress
+
+    @cached_property
+    def variations(self) -> list[str]:
+        """The names for which the numbers in the column `variation` stand."""
+        return sorted({*self.history.contract.variations, *filter(None, self.history.traffic.variation.values)})
+
+    @property
+    def columns(self) -> list[Column]:
+        return [column for source in self._sources for column in source.columns]
+
+    def read(self) -> Iterator[pa.Table]:
+        """Yield the entries with their metrics, in at least one table."""
+        for entries in self._from_events():
+            yield entries
+
+        if self._cached_count:
+            facts = self._stream(self.connection, self._render("single_calls.sql", of_facts=True))
+            for batch in Meter(self.progress, "Reading facts", self._cached_count).watch(facts):
+                yield pa.Table.from_batches([batch.select(entries.column_names).cast(entries.schema)])
+
+    def _from_events(self) -> Iterator[pa.Table]:
+        scans = [self._render("calls.sql"), self._render("readings.sql")]
+        meter = Meter(self.progress, "Reading events", 2 * self._call_count)  # there is about one outcome per call
+
+        # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores: to hand rows from one
+        # thread to another takes a tenth more CPU time.
+        with with_threads(self.connection, lambda cores: cores - len(scans) + 1) as cores, ExitStack() as stack:
+
+            def scan(query: str, cursor: duckdb.DuckDBPyConnection) -> Slices:
+                return stack.enter_context(sliced(meter.watch(self._stream(cursor, query)), self._slice_count))
+
+            calls, readings = together(self.connection, scan, scans)
+            pool = ThreadPoolExecutor(min(cores, _MOST_THREADS))
+            stack.callback(pool.shutdown, cancel_futures=True)
+            reduced = pool.map(lambda number: self._reduce(calls(number), readings(number)), range(self._slice_count))
+            for number, entries in enumerate(reduced, 1):
+                self.progress("Measuring units", number / self._slice_count)
+                yield entries
+
+    def _reduce(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
+        """Return the entries of some units, given all their rows."""
+        window = max(self._windows)
+        calls, readings = number_units(
+            without_copies(all_calls, ["time", "variation"], window),
+            without_copies(all_readings, ["arrival", "checksum"], window),
+        )
+        aftermaths = Aftermaths.of(calls.unit, calls["time"], calls["is_offline"])
+        calls = calls.without(calls["is_offline"])
+        readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
+
+        entering = Entering.among(calls)
+        columns = describe_calls(entering, self._windows, self._routes_and_windows)
+        columns |= measure(entering, readings, self._sources, window, with_calls=self.query.with_ids)
+        if self.query.unit:
+            columns["members"] = count_members(entering)
+        if self.query.only:
+            spans = np.column_stack([aftermaths.since, aftermaths.until]).tolist()
+            columns["aftermaths"] = pa.array([spans] * len(entering.rows), _SPANS)
+        return pa.table(columns)
+
+    def _stream(self, connection: duckdb.DuckDBPyConnection, query: str) -> pa.RecordBatchReader:
+        connection.register("reported_routes", self._routes)
+        return connection.sql(query).to_arrow_reader(_BATCH)
+
+    @cached_property
+    def _routes(self) -> pa.Table:
+        return reported_routes(self.history, self.query.variations, self.variations)
+
+    @cached_property
+    def _cached_count(self) -> int:
+        """At least how many units are read from their facts; 0 if that saves little. `uncached` has all others."""
+        query, flag_key = self.query, self.history.contract.flag_key
+        calls = int(self.history.traffic.calls.sum())
+        if calls < CALLS_PER_SLICE or query.unit or query.only or query.segments:  # facts lack the segments
+            return 0
+
+        versions = interchangeable_versions(self.history, self._sources, [*query.attributes, *query.ids])
+        [(single_calls,)] = self.connection.execute(_SINGLE_CALLS, [flag_key]).fetchall()
+        if not versions or single_calls < calls / 2:
+            return 0
+
+        uncached = render("population/uncached.sql", versions=versions, **self._values)
+        self.connection.execute(f"CREATE OR REPLACE TABLE uncached AS {uncached}")
+        return max(int(single_calls) - len(self.connection.table("uncached")), 1)
+
+    @property
+    def _call_count(self) -> int:
+        """How many calls are read from events."""
+        return 0 if self.query.only else int(self.history.traffic.calls.sum()) - self._cached_count
+
+    @property
+    def _slice_count(self) -> int:
+        return self._call_count // CALLS_PER_SLICE + 1
+
+    @cached_property
+    def _sources(self) -> list[Source]:
+        """The sources of the unit's metrics; the first one has the lake's events."""
+        unit = self.query.unit
+        metrics = {
+            metric.name: metric
+            for metric in self.history.contract.all_metrics
+            if isinstance(metric, Metric) and metric.unit == unit
+        }
+        sources = sources_of(metrics, [version.contract for version in self.history.versions], self.query.by_unit)
+        own = [source for source in sources if source.unit == unit]
+        events = next((source for source in own if source.table is None), Source("events_source", unit, None, ()))
+        return [events, *(source for source in own if source.table)]
+
+    @cached_property
+    def _windows(self) -> list[int]:
+        return sorted({self.history.contract.window_us, *(column.metric.window_us for column in self.columns)})
+
+    @cached_property
+    def _routes_and_windows(self) -> list[tuple[int, int]]:
+        """Control's route is asked for in the flag's window alone."""
+        return [(0, self.history.contract.window_us), *product(range(1, len(self.query.variations)), self._windows)]
+
+    def _render(self, template: str, *, of_facts: bool = False) -> str:
+        return render(f"population/{template}", has_cache=bool(self._cached_count), of_facts=of_facts, **self._values)
+
+    @cached_property
+    def _values(self) -> dict[str, object]:
+        """What the templates may name."""
+        contract, traffic = self.history.contract, self.history.traffic
+        named_units = filter(None, traffic.unit.values)
+        return {
+            "query": self.query,
+            "contract": contract,
+            "variations": self.variations,
+            "sources": self._sources,
+            "columns": self.columns,
+            "at_entry": AT_ENTRY.pattern,
+            "windows": self._windows,
+            "routes_and_windows": self._routes_and_windows,
+            "offline": self.history.during(["offline"]),
+            "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
+            "has_old_events": traffic.unit.where(lambda name: name is None).any(),
+            "settings": traffic.settings,
+            "has_evaluations": traffic.is_evaluation.any(),
+            "events_since": traffic.events_since,
+        }

@@ -1,0 +1,318 @@
+"""The history of one experiment: what its flag file says today, and what earlier versions and the traffic add to that.
+
+The worker records what happened, and the current flag file interprets it. Earlier versions only say when something else
+ran, and which split was declared at the time.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from itertools import pairwise
+from typing import Final, Literal, NamedTuple, Self
+
+import duckdb
+import numpy as np
+
+from contracts.changes import is_shared_change
+from contracts.errors import UnknownExperiment, UnknownFlag
+from contracts.flag_files import State
+from contracts.flags import Contract, Route, unit_kind
+from sinks.committing.contract_store import contract_name, stored_contract
+from sinks.formats.arrays import Booleans
+from unit_metrics.population.traffic import ALWAYS, Span, Traffic
+
+Phase = Literal["internal", "canary", "ab"]
+"""The states whose units are compared. `decision` and `cleanup` keep the result of `ab`."""
+
+_PHASES: Final[Mapping[State, Phase]] = {"internal": "internal", "canary": "canary", "ab": "ab"}
+
+
+class Version(NamedTuple):
+    """A version of a flag file."""
+
+    contract: Contract
+    epoch: int
+    used: Span | None
+    """From the first to the last exposure that was read under it; None without any."""
+
+
+class Allocation(NamedTuple):
+    """A declared split, and when it was in force."""
+
+    shares: Mapping[str, float]
+    used: Span | None
+    """None if the test never ran under it, as under the split of a canary."""
+
+
+@dataclass(frozen=True)
+class History:
+    """One experiment of a flag."""
+
+    versions: Sequence[Version]
+    """All versions of the flag file, of any experiment, oldest first."""
+    contract: Contract
+    """The newest version of this experiment, with its `tested_routes`."""
+    traffic: Traffic
+
+    @classmethod
+    def read(
+        cls,
+        connection: duckdb.DuckDBPyConnection,
+        flag_key: str,
+        experiment: str | None = None,
+        newer: Contract | None = None,
+    ) -> Self:
+        """Read the experiment with this key, or the newest one. `newer` is a flag file that no worker has read yet.
+
+        Raises UnknownFlag or UnknownExperiment.
+        """
+        stored = connection.execute(
+            "SELECT contract_version, text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
+        ).fetchall()
+        if not stored:
+            raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
+
+        contracts = [(stored_contract(contract_name(version), text.encode()), epoch) for version, text, epoch in stored]
+        if newer is not None:
+            contracts.append((newer, contracts[-1][1]))
+
+        routes = [route for contract, _ in contracts for route in contract.variations.values()]
+        traffic = Traffic.read(connection, flag_key, (name for route in routes for name in route.settings))
+        versions = [
+            Version(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in contracts
+        ]
+        history = cls(versions, _newest(versions, experiment), traffic)
+        return replace(history, contract=replace(history.contract, variations=history.tested_routes()))
+
+    def as_of(self, version: str) -> Self:
+        """Return the history as a version of the flag file interprets it."""
+        contract = self._by_version.get(version, self.contract)
+        return replace(self, contract=contract)
+
+    @cached_property
+    def own_versions(self) -> list[Version]:
+        """The versions of this experiment, oldest first."""
+        return [each for each in self.versions if each.contract.experiment_key == self.contract.experiment_key]
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the experiment's latest exposure."""
+        return max(self.own_versions[::-1], key=lambda version: version.used.until if version.used else 0).epoch
+
+    @cached_property
+    def span(self) -> Span:
+        """The time between the flag's previous experiment and its next one."""
+        later = [each.contract for each in self.versions[self._position(self.contract) :]]
+        following = next((each for each in later if _is_other_experiment(each, self.contract)), None)
+        return Span(self._start_of(self.contract), self._start_of(following) if following else ALWAYS.until)
+
+    def since(self, candidate: str) -> int:
+        """Return when a candidate's comparison with control began: after another difference had last run."""
+        traffic = self.traffic
+        is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
+        is_other_unit = traffic.version.paired(traffic.unit).where(self._is_replaced_unit)
+        is_outdated = (self._ran_route_replaced_in(self._same_test(candidate)) & is_compared) | is_other_unit
+        before = traffic.extent(is_outdated & self._test.contains(traffic.last))
+        return before.until if before else self.span.since
+
+    def shared_changes(self, candidate: str) -> list[int]:
+        """Return the times at which the routes of control and a candidate changed alike."""
+        steps = pairwise(self._same_test(candidate))
+        times = (self._switched_at(before, after) for before, after in steps if before.variations != after.variations)
+        return [time for time in times if time is not None]
+
+    def planned_routes(self, variation: str) -> list[Route]:
+        """Return a variation's routes from before shared changes, and last its present one."""
+        candidates = [*self.candidates()] if variation == self.contract.control else [variation]
+        contracts = [contract for candidate in candidates for contract in self._same_test(candidate)]
+        return [contract.variations[variation] for contract in (*contracts, self.contract)]
+
+    def tested_routes(self) -> dict[str, Route]:
+        """Return the routes of the current flag file, except for what a cleanup has removed or replaced."""
+        routes = dict(self.contract.variations)
+        tested = [each.contract for each in self.own_versions if each.used and each.used.since < self._test.until]
+        has_ended = self.traffic.last.max(initial=0) >= self._test.until
+        is_of_test = self._test.contains(self.traffic.last)
+
+        for contract in reversed(tested):
+            for name, route in contract.variations.items():
+                calls = self.traffic.of(name) & is_of_test
+                was_replaced = has_ended and contract is tested[-1] and (calls & self._ran_replaced_route).any()
+                if was_replaced or (name not in routes and calls.any()):
+                    routes[name] = route
+        return routes
+
+    def route_since(self, variation: str) -> int:
+        """Return when a variation first ran its present route, if it ran another before; else 0."""
+        traffic = self.traffic
+        before = traffic.extent(self._ran_replaced_route & traffic.of(variation))
+        if before is None:
+            return ALWAYS.since
+        after = traffic.extent(traffic.of(variation) & (traffic.first >= before.until))
+        return after.since if after else ALWAYS.until
+
+    def phase_at(self, now: int) -> Phase:
+        """Return the phase whose units a readout compares at a time."""
+        states = [(_PHASES[state], since) for state, since in self.contract.states if state in _PHASES]
+        begun = [phase for phase, since in states if since <= now]
+        return begun[-1] if begun else "ab"
+
+    def during(self, states: Collection[State], since: int = 0) -> list[Span]:
+        """Return the spans of these states from a time on. A flag without states is always in `ab`."""
+        ladder = [*(self.contract.states or [("ab", ALWAYS.since)]), ("offline", ALWAYS.until)]
+        limits = Span(since, ALWAYS.until).within(self.span)
+        spans = (Span(start, end).within(limits) for (state, start), (_, end) in pairwise(ladder) if state in states)
+        return [span for span in spans if span.length]
+
+    @cached_property
+    def allocations(self) -> list[Allocation]:
+        """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
+        allocations: list[Allocation] = []
+        for version in self.own_versions if self.contract.allocation else ():
+            shares, used = version.contract.allocation, version.used
+            if version.contract != self.contract and not _was_in_test(version):
+                used = None
+            if allocations and allocations[-1].shares == shares:
+                used = _hull(allocations.pop().used, used)
+            if shares:
+                allocations.append(Allocation(shares, used))
+        return allocations
+
+    def candidates(self) -> Iterator[str]:
+        """Yield the variations to compare with control: those that were given traffic, by the file or in fact."""
+        rollback = self.contract.flag.rollback
+        is_live = self.span.contains(self.traffic.last)
+        for name in self.contract.variations:
+            has_calls = (self.traffic.of(name) & is_live).any()
+            if self.allocations:
+                was_allotted = any(allocation.shares.get(name) for allocation in self.allocations)
+                takes_part = name in self.contract.allocation or (was_allotted and has_calls)
+            else:
+                is_for_rollbacks = rollback is not None and name == rollback.default_variation
+                takes_part = has_calls and not is_for_rollbacks
+            if takes_part and name != self.contract.control:
+                yield name
+
+    @cached_property
+    def _test(self) -> Span:
+        """The time of the experiment, up to the end of its A/B test."""
+        tests = self.during(["ab"])
+        is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}
+        return Span(self.span.since, tests[-1].until) if is_over else self.span
+
+    def _same_test(self, candidate: str) -> list[Contract]:
+        """Return the current flag file, after versions of it with the routes from before each shared change."""
+        today = self.contract
+        contracts = []
+        for version in self.own_versions:
+            if is_shared_change(version.contract, today, candidate):
+                routes = dict(today.variations)
+                for name in filter(None, (candidate, today.control)):
+                    routes[name] = routes[name].with_values_of(version.contract.variations[name])
+                contracts.append(replace(today, variations=routes))
+        return [*contracts, today]
+
+    def _switched_at(self, before: Contract, after: Contract) -> int | None:
+        """Return the time that best divides the calls of old routes from those of new ones, despite stragglers."""
+        traffic = self.traffic
+        ran = traffic.variation.paired(traffic.route)
+        answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
+        old = answers * ran.where(partial(_plans, before))
+        new = answers * ran.where(partial(_plans, after))
+
+        lead_of_old = np.cumsum(old - new)
+        return int(traffic.last[lead_of_old.argmax()]) + 1 if lead_of_old.max(initial=0) else None
+
+    def _position(self, contract: Contract) -> int:
+        return max(number for number, version in enumerate(self.versions) if version.contract == contract)
+
+    def _start_of(self, contract: Contract) -> int:
+        """Return when an experiment took over from the one before it; 0 for a flag's first."""
+        earlier = [each.contract for each in self.versions[: self._position(contract)]]
+        others = [each for each in earlier if _is_other_experiment(each, contract)]
+        used = self.traffic.extent(_read_under(self.traffic, others))
+        if used is None:
+            return ALWAYS.since
+        # If the file was edited late, its own states say when the experiment began.
+        inherited = {since for other in others for _, since in other.states}
+        declared = [since for _, since in contract.states if since > used.since and since not in inherited]
+        return min([used.until, *declared])
+
+    @cached_property
+    def _ran_replaced_route(self) -> Booleans:
+        return self._ran_route_replaced_in([self.contract])
+
+    def _ran_route_replaced_in(self, current: Sequence[Contract]) -> Booleans:
+        """Return which calls ran a route that only an earlier flag file planned. Correcting a name replaces nothing."""
+        traffic = self.traffic
+        ran = traffic.variation.paired(traffic.route)
+        is_current = np.logical_or.reduce([ran.where(partial(_plans, contract)) for contract in current])
+        is_replaced = np.zeros(len(is_current), bool)
+        was_ever_planned = np.zeros(len(is_current), bool)
+        for version in self.versions[: self._position(self.contract)]:
+            was_planned = ran.where(partial(_plans, version.contract)) & ~is_current & ~traffic.is_incident
+            is_replaced |= was_planned & _read_under(traffic, [version.contract])
+            was_ever_planned |= was_planned
+
+        # If the file was edited early, the old route goes on until the new one first runs.
+        shows_route = ~traffic.is_incident & ~traffic.is_evaluation
+        for name in self.contract.variations:
+            own = traffic.of(name)
+            if old := traffic.extent(is_replaced & own):
+                new = traffic.extent(is_current & own & shows_route & (traffic.first >= old.until))
+                is_replaced |= was_ever_planned & own & (traffic.last < (new.since if new else ALWAYS.until))
+        return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
+
+    def _is_replaced_unit(self, version: str, named: str | None) -> bool:
+        then = self._by_version[version].unit
+        now = self.contract.unit
+        return None not in {then, now} and then != now and (named is None or unit_kind(named) == then)
+
+    @cached_property
+    def _by_version(self) -> dict[str, Contract]:
+        return {version.contract.version: version.contract for version in self.versions}
+
+
+def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
+    """Return the keys of all flags that the lake has a contract of."""
+    return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
+
+
+def _newest(versions: Sequence[Version], experiment: str | None) -> Contract:
+    by_key = {each.contract.experiment_key: each.contract for each in versions if each.contract.experiment_key}
+    if experiment is None:
+        contracts = [each.contract for each in versions]
+        return next((each for each in reversed(contracts) if each.experiment_key), contracts[-1])
+    if experiment not in by_key:
+        flag_key = versions[-1].contract.flag_key
+        raise UnknownExperiment(f"{flag_key} has no experiment {experiment}; it has: {', '.join(by_key) or 'none'}")
+    return by_key[experiment]
+
+
+def _is_other_experiment(one: Contract, other: Contract) -> bool:
+    return one.experiment_key not in {None, other.experiment_key}
+
+
+def _plans(contract: Contract, variation: str, ran: tuple[str, str, str, str]) -> bool:
+    route = contract.variations.get(variation)
+    return route is not None and not route.drift(*ran)
+
+
+def _was_in_test(version: Version) -> bool:
+    """Return whether a version was in force while its own states said `ab`; others may declare a canary's split."""
+    contract, used = version.contract, version.used
+    if used is None or not contract.states:
+        return True
+    changes = [since for _, since in contract.states if used.since < since < used.until]
+    return any(contract.state_at(time) == "ab" for time in (used.since, *changes))
+
+
+def _read_under(traffic: Traffic, contracts: Collection[Contract]) -> Booleans:
+    versions = {contract.version for contract in contracts}
+    return traffic.version.where(versions.__contains__)
+
+
+def _hull(one: Span | None, other: Span | None) -> Span | None:
+    if one is None or other is None:
+        return one or other
+    return Span(min(one.since, other.since), max(one.until, other.until))

@@ -1,0 +1,171 @@
+"""How far the rows that metrics read are complete, and from when on they are still there."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Self
+
+import duckdb
+import numpy as np
+
+from contracts.durations import DAY
+from contracts.flags import Metric
+from sinks.formats.arrays import Integers
+from unit_metrics.population.history import History
+from unit_metrics.population.silences import find_silences
+from unit_metrics.population.traffic import ALWAYS, Span
+from unit_metrics.query.metrics import EventName, is_same_question, names_alone
+from unit_metrics.warehouse.views import read_tables, relation
+
+_PARTITIONS: Final = """
+    WITH closed AS (
+        SELECT partition, max(window_end) AS until, max(last_exposure_at) AS last_call
+        FROM source.facts
+        WHERE flag_key = $flag_key
+        GROUP BY partition
+    )
+    SELECT
+        partition,
+        -- After a move to fewer partitions, the others have taken over the units of those that are gone.
+        coalesce(epoch_us(if(seq IS NULL, (SELECT min(watermark) FROM manifests), watermark)), 0),
+        coalesce(epoch_us(until), 0),
+        coalesce(epoch_us(last_call), 0)
+    FROM manifests
+    FULL JOIN closed USING (partition)
+"""
+
+_DAYS: Final = f"""
+    WITH delivered AS (
+        SELECT event, event_time FROM unit_events
+        UNION ALL
+        SELECT event, event_time FROM events WHERE flag_key = $flag_key AND kind = 'outcome'
+        UNION ALL
+        SELECT event, event_time FROM unjoined WHERE flag_key = $flag_key AND kind = 'outcome'
+        UNION ALL
+        SELECT event, event_time FROM source.open_events WHERE flag_key = $flag_key AND kind = 'outcome'
+    )
+    SELECT event, epoch_us(event_time) // {DAY}, count(*) FROM delivered GROUP BY ALL
+"""  # noqa: S608 - a number
+
+_WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
+
+
+@dataclass(frozen=True, slots=True)
+class Horizon:
+    """The limits of what is known of a flag's metrics. Times are in µs."""
+
+    by_partition: Integers
+    """The time up to which all events are in the lake. The last one is for any further partitions, which are gone."""
+    watermark: int
+    """Of the slowest partition. Windows that were closed early do not advance it."""
+    by_table: Mapping[str, int]
+    """The time of the newest row of each metric's table, which may be from last night."""
+    unread: Mapping[str, str]
+    """Why the tables of some metrics cannot be read."""
+    events_since: int
+    facts_since: int
+    """Older events and facts were deleted because of their age."""
+    by_unit: Collection[EventName]
+    """The events that have come without a flag."""
+    missing_days: Mapping[str, Sequence[Span]]
+    """By metric with a window of over a day: the days on which its source has no row at all."""
+
+    @classmethod
+    def read(cls, connection: duckdb.DuckDBPyConnection, history: History) -> Self:
+        """Read the limits, and the tables of the experiment's metrics."""
+        flag_key = history.contract.flag_key
+        metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.table]
+        unread = read_tables(connection, metrics)
+        by_table = {metric.name: _newest_row(connection, metric) for metric in metrics}
+
+        [(events_since, facts_since)] = connection.execute(
+            "SELECT epoch_us(max(events_since)), epoch_us(max(facts_since)) FROM retention WHERE flag_key = ?",
+            [flag_key],
+        ).fetchall()
+        by_unit = {*connection.sql(names_alone("unit_events")).fetchall()}
+        return cls(
+            by_partition=_complete_until(connection, history),
+            watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
+            by_table=by_table,
+            unread=unread,
+            events_since=events_since or 0,
+            facts_since=facts_since or 0,
+            by_unit=by_unit,
+            missing_days={name: _find_missing_days(rows, history) for name, rows in _rows_by_day(connection, history)},
+        )
+
+    def known_until(self, metric: Metric, partitions: Integers) -> Integers | int:
+        """Return up to when a metric's rows are complete for units in these partitions."""
+        if metric.table or self.by_partition.min() == self.by_partition.max():
+            return self.complete_until(metric)
+        return self.of_partitions(partitions)
+
+    def of_partitions(self, partitions: Integers) -> Integers:
+        """Return up to when all events are in the lake for units in these partitions."""
+        return self.by_partition.take(partitions, mode="clip")
+
+    def complete_until(self, metric: Metric) -> int:
+        """Return the same for all units."""
+        return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
+
+    def known_since(self, metric: Metric, history: History) -> int:
+        """Return from when on units can have a metric: their events are still there, or their facts hold it."""
+        if metric.table:
+            return self.events_since if metric.table.traces_of else 0
+        if metric.per_call or metric.unit or (metric.reads, metric.event) in self.by_unit:
+            return self.events_since
+
+        without = [
+            version.used.until
+            for version in history.versions
+            if version.used and not any(is_same_question(metric, each) for each in version.contract.fact_metrics)
+        ]
+        return min(self.events_since, max(without, default=0))
+
+
+def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> Integers:
+    rows = connection.execute(_PARTITIONS, {"flag_key": history.contract.flag_key}).fetchall()
+    partitions, watermarks, closed_until, last_calls = np.array(rows or [(0, 0, 0, 0)], np.int64).T
+    until = np.full(partitions.max() + 2, watermarks.min())
+    until[partitions] = watermarks
+
+    # A worker with --close-windows closes windows ahead of the watermark. That holds until further calls come.
+    if last_calls.max() >= history.traffic.last.max(initial=0):
+        until = np.maximum(until, closed_until.max())
+
+    # An outage that has not ended leaves all later rows out.
+    outages = history.during(["offline"])
+    if outages and outages[-1].until == ALWAYS.until:
+        return np.minimum(until, outages[-1].since)
+    return until
+
+
+def _rows_by_day(connection: duckdb.DuckDBPyConnection, history: History) -> Iterator[tuple[str, dict[int, int]]]:
+    """Yield each metric with a window of over a day, and how many rows its source has on each day since 1970."""
+    metrics = [each for each in history.contract.all_metrics if isinstance(each, Metric) and each.window_us > DAY]
+    of_events = []
+    if any(metric.reads == "outcome" for metric in metrics):
+        of_events = connection.execute(_DAYS, {"flag_key": history.contract.flag_key}).fetchall()
+
+    for metric in metrics:
+        if metric.table:
+            query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {relation(metric)} GROUP BY 1"  # noqa: S608 - our own name
+            yield metric.name, dict(connection.sql(query).fetchall())
+        elif metric.reads == "outcome":
+            yield metric.name, {day: rows for event, day, rows in of_events if event == metric.event}
+
+
+def _find_missing_days(by_day: Mapping[int, int], history: History) -> list[Span]:
+    """Return the days with traffic but without rows, of a source that delivers daily. Weekends may have none."""
+    days, day_of_row = np.unique(history.traffic.first // DAY, return_inverse=True)
+    calls = np.bincount(day_of_row, history.traffic.calls).astype(np.int64)
+    rows = np.array([by_day.get(day, 0) for day in days.tolist()], np.int64)
+    if not (rows[1:] * rows[:-1]).any():
+        return []
+
+    runs = [days[run].tolist() for run in find_silences(calls, rows) if run.start > 0]
+    return [Span(run[0] * DAY, (run[-1] + 1) * DAY) for run in runs if not {day % 7 for day in run} <= _WEEKEND]
+
+
+def _newest_row(connection: duckdb.DuckDBPyConnection, metric: Metric) -> int:
+    query = f"SELECT epoch_us(max(event_time)) FROM {relation(metric)} WHERE event_time <= now()"  # noqa: S608 - our own name
+    return connection.sql(query).fetchall()[0][0] or 0

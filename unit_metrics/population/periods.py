@@ -1,0 +1,117 @@
+"""Divides a test into periods of constant observed split, so that only units that arrived together are compared.
+
+Pooling a ramp would compare control's early units with the candidate's late ones (Simpson's paradox). Outcomes play no
+part in finding the periods.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from contracts.durations import MINUTE
+from sinks.formats.arrays import Booleans, Integers, is_first
+from unit_metrics.population.silences import find_silences
+
+_CLEAR_CHANGE: Final = 12.0
+"""The log-likelihood that a cut must gain; a constant split reaches it in about one test of 10,000."""
+
+_STRAGGLERS: Final = 0.005
+"""A variation with a smaller share of a period is switched off in it, if it has had more."""
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """A time in which units were split between control and a candidate in one way."""
+
+    since: int
+    until: int
+    """From the minute of its first unit to the end of that of its last, in µs."""
+    control: int
+    candidate: int
+    """The units that entered each."""
+    weight: float
+    """n0·n1/(n0+n1), the inverse of the variance of its difference; 0 if one of the two was switched off."""
+
+
+@dataclass(frozen=True, slots=True)
+class Minutes:
+    """The minutes in which any unit of two variations entered."""
+
+    starts: Integers
+    """In µs."""
+
+    @classmethod
+    def of(cls, *entry_times: Integers) -> "Minutes":
+        """Take ascending times."""
+        minutes = [times // MINUTE for times in entry_times]
+        return cls(np.unique(np.concatenate([each[is_first(each)] for each in minutes])) * MINUTE)
+
+    def count(self, entry_times: Integers, is_counted: Booleans | None = None) -> Integers:
+        """Return how many of these ascending times are in each minute."""
+        first_rows = np.searchsorted(entry_times, self.starts)
+        counts = np.diff(first_rows, append=len(entry_times))
+        if is_counted is not None and not is_counted.all():
+            counts[counts > 0] = np.add.reduceat(is_counted, first_rows[counts > 0], dtype=np.int32)
+        return counts
+
+
+def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = ()) -> list[Period]:
+    """Return the periods, given the ascending entry times of both variations, and of edits that start a period."""
+    minutes = Minutes.of(control, candidate)
+    counts = np.array([minutes.count(control), minutes.count(candidate)])
+
+    cuts = {0, len(minutes.starts), *np.searchsorted(minutes.starts, [*edits]).tolist()}
+    for find_cuts in (_find_changes, _find_interruptions, _find_changes):
+        for start, end in pairwise(sorted(cuts)):
+            cuts.update(find_cuts(counts, start, end))
+
+    pieces = [*pairwise(sorted(cuts))]
+    units = [counts[:, start:end].sum(axis=1).tolist() for start, end in pieces]
+    best_balance = max((min(pair) / sum(pair) for pair in units), default=0)
+    return [
+        Period(
+            since=int(minutes.starts[start]),
+            until=int(minutes.starts[end - 1]) + MINUTE,
+            control=in_control,
+            candidate=in_candidate,
+            weight=_weight(in_control, in_candidate, best_balance),
+        )
+        for (start, end), (in_control, in_candidate) in zip(pieces, units, strict=True)
+    ]
+
+
+def _weight(control: int, candidate: int, best_balance: float) -> float:
+    balance = min(control, candidate) / (control + candidate)
+    if balance < min(_STRAGGLERS, best_balance / 10):
+        return 0.0
+    return control * candidate / (control + candidate)
+
+
+def _find_changes(counts: Integers, start: int, end: int) -> Iterator[int]:
+    """Yield the minutes at which the split changes, by binary segmentation."""
+    pending = [(start, end)]
+    while pending:
+        start, end = pending.pop()
+        so_far = counts[:, start:end].cumsum(axis=1)
+        before, whole = so_far[:, :-1], so_far[:, -1:]
+        gain = _log_likelihood(before) + _log_likelihood(whole - before) - _log_likelihood(whole)
+        if gain.max(initial=0) > _CLEAR_CHANGE:
+            cut = start + int(gain.argmax()) + 1
+            pending += [(start, cut), (cut, end)]
+            yield cut
+
+
+def _find_interruptions(counts: Integers, start: int, end: int) -> Iterator[int]:
+    """Yield the minutes at which a variation stops or resumes; binary segmentation overlooks a short rollback."""
+    for units in counts[:, start:end]:
+        for run in find_silences(counts[:, start:end].sum(axis=0), units):
+            yield from (start + run.start, start + run.stop)
+
+
+def _log_likelihood(counts: Integers) -> npt.NDArray[np.float64]:
+    shares = np.maximum(counts, 1) / np.maximum(counts.sum(axis=0), 1)
+    return np.asarray((counts * np.log(shares)).sum(axis=0))

@@ -1,0 +1,137 @@
+"""The cohorts of an experiment: for each candidate, the units of the current phase, and those of the last days."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Final
+
+import duckdb
+import numpy as np
+
+from contracts.durations import DAY
+from contracts.flag_files import State
+from sinks.formats.arrays import Booleans
+from unit_metrics.population.cohort import Both, Cohort
+from unit_metrics.population.entries import Entries, Group
+from unit_metrics.population.entry_query import EntryQuery
+from unit_metrics.population.history import History, Phase
+from unit_metrics.population.horizon import Horizon
+from unit_metrics.population.progress import Progress, no_progress
+from unit_metrics.population.traffic import Span
+
+PHASE: Final = "phase"
+"""The scope of the units that decide who wins."""
+
+RELEASE: Final = "release"
+"""The scope of all units, in any state."""
+
+RECENT: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
+"""The scopes of recent traffic, with their days. Units that return enter these again."""
+
+LATEST: Final = "latest"
+"""The scope of the last day in which a candidate had calls, even if control had none."""
+
+_PUBLIC: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
+"""The states of recent traffic. Employees are not a random sample."""
+
+
+@dataclass(frozen=True)
+class Population:
+    """Reads the entries of an experiment as they are needed, each once."""
+
+    connection: duckdb.DuckDBPyConnection
+    history: History
+    phase: Phase
+    control: str
+    attributes: Sequence[str] = ()
+    ids: Sequence[str] = ()
+    segments: Sequence[str] = ()
+    """These three are what to read at entry; see `EntryQuery`."""
+    with_ids: bool = False
+    progress: Progress = no_progress
+    _entries: dict[tuple[int, str | None, str | None], Entries] = field(default_factory=dict)
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether values count before their windows have ended: before the test, only harm is in question."""
+        return self.phase != "ab"
+
+    @cached_property
+    def horizon(self) -> Horizon:
+        return Horizon.read(self.connection, self.history)
+
+    @cached_property
+    def candidates(self) -> Mapping[str, int]:
+        """The variations that are compared with control, and when each comparison began."""
+        return {name: self.history.since(name) for name in self.history.candidates()}
+
+    def cohort(self, candidate: str, scope: str = PHASE, unit: str | None = None) -> Cohort:
+        """Return a candidate beside control. `unit` is the attribute that names another unit than the assigned one."""
+        names = Both(self.control, candidate)
+        entries = self.entries(self.candidates[candidate], unit)
+        return Cohort(self.history, self.horizon, names, Both(*(entries.group(name, scope) for name in names)))
+
+    def groups(self, unit: str | None = None, only: str | None = None) -> dict[str, Group]:
+        """Return the units of each variation in the compared phase; control is first."""
+        since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
+        return {name: self.entries(time, unit, only).group(name, PHASE) for name, time in since.items()}
+
+    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> Entries:
+        """Return the entries of the comparisons that began at a time. With the ID of a unit, no others are read."""
+        if (since, unit, only) not in self._entries:
+            query = EntryQuery(
+                scopes=self._scopes(since),
+                variations=[self.control, *self.candidates],
+                unit=unit,
+                attributes=self.attributes,
+                ids=[name for name in self.ids if name != unit],
+                segments=self.segments,
+                by_unit=self.horizon.by_unit,
+                with_ids=self.with_ids,
+                only=only,
+            )
+            self._entries[since, unit, only] = Entries.read(self.connection, self.history, query, self.progress)
+        return self._entries[since, unit, only]
+
+    def traffic_of(self, candidate: str) -> Booleans:
+        """Return which rows of the traffic are a candidate's attempts in the compared phase."""
+        traffic = self.history.traffic
+        is_compared = np.zeros(len(traffic.calls), bool)
+        for span in self.history.during([self.phase], self.candidates[candidate]):
+            is_compared |= span.contains(traffic.last)
+        return is_compared & traffic.of(candidate) & ~traffic.is_evaluation
+
+    def why_not_at(self, time: int) -> str:
+        """Say why an exposure at a time makes no entry, given that it makes none."""
+        history = self.history
+        state = history.contract.state_at(time) if history.contract.states else "ab"
+        if not history.span.since <= time < history.span.until:
+            return "in another experiment"
+        if state is None:
+            return "before the first state"
+        if state != self.phase:
+            return f"in the state {state}, while the readout compares the state {self.phase}"
+        if time < min(self.candidates.values(), default=0):
+            return "before the route or the assignment unit changed"
+        return "in an excluded segment, for another assignment unit, or to a variation outside the test"
+
+    def _scopes(self, since: int) -> dict[str, list[Span]]:
+        history = self.history
+        scopes = {
+            PHASE: history.during([self.phase], since),
+            RELEASE: history.during(["internal", *_PUBLIC]),
+        }
+
+        candidates_until = self._ran_until(self.candidates)
+        both_until = min(self._ran_until([self.control]), candidates_until)
+        for name, days in RECENT.items():
+            scopes[name] = history.during(_PUBLIC, max(since, both_until - days * DAY))
+        scopes[LATEST] = history.during(_PUBLIC, max(since, candidates_until - DAY))
+        return scopes
+
+    def _ran_until(self, variations: Collection[str]) -> int:
+        """Return when any of these last had a call. Recent traffic ends then, so harm stays known after a rollback."""
+        traffic = self.history.traffic
+        is_own = self.history.span.contains(traffic.first)
+        used = traffic.extent(is_own & traffic.variation.where(variations.__contains__))
+        return used.until if used else 0

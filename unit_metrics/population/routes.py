@@ -1,0 +1,116 @@
+"""Tells from what a call reports which variation's route it ran.
+
+Python decides once for each report that occurs, so that the rules for model names exist once.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.flags import Route
+from contracts.models import pins
+from unit_metrics.population.history import History
+
+Report = tuple[str | None, str | None, str | None, str | None]
+"""The model, prompt version, retrieval profile and settings of a call; None for what it does not say."""
+
+_CACHE: Final = re.compile(r"(.*[\W_])?cache", re.IGNORECASE)
+
+_SCHEMA: Final = pa.schema(
+    [
+        ("report", pa.uint64()),
+        ("variation_number", pa.uint16()),
+        ("has_drifted", pa.bool_()),
+        ("is_cache_hit", pa.bool_()),
+        ("evaluation_names", pa.list_(pa.string())),  # the events with this report that only assign
+        # A bit for each compared variation:
+        ("answered", pa.int64()),  # whose route an answer with this report is from
+        ("tried", pa.int64()),  # whose route a call without an answer is taken to have tried
+        ("after_fallback", pa.int64()),  # whose route may still have run if a fallback was used
+    ]
+)
+
+
+def reported_routes(history: History, variations: Sequence[str], numbered: Sequence[str]) -> pa.Table:
+    """Return a row for each variation and report in the traffic.
+
+    Control is the first of the compared `variations`. `numbered` has all variations, in the order of their numbers.
+    """
+    contract, traffic = history.contract, history.traffic
+    test = _Test({name: contract.variations[name] for name in variations}, variations[0])
+    reports = traffic.variation.paired(traffic.route)
+
+    def bits(names: Iterable[str]) -> int:
+        return sum(1 << variations.index(name) for name in names)
+
+    planned_routes = {name: history.planned_routes(name) for name in contract.variations}
+    rows = []
+    for key, row in zip(*np.unique(traffic.report, return_index=True), strict=True):
+        named, report = reports.values[reports.codes[row]]
+        planned = planned_routes.get(named, [Route()])
+        evaluations = np.unique(traffic.event.codes[traffic.is_evaluation & (traffic.report == key)])
+        rows.append(
+            {
+                "report": int(key),
+                "variation_number": numbered.index(named),
+                "has_drifted": all(route.drift(*report) for route in planned),
+                "is_cache_hit": any(report[0] == name and _CACHE.fullmatch(name) for name in planned[-1].models),
+                "evaluation_names": [traffic.event.values[code] for code in evaluations],
+                "answered": bits(name for name in variations if test.has_run(name, named, report)),
+                "tried": bits(name for name in variations if name == named),
+                "after_fallback": bits(name for name in variations if name != named or test.survives_fallback(name)),
+            }
+        )
+    return pa.Table.from_pylist(rows, _SCHEMA)
+
+
+@dataclass(frozen=True, slots=True)
+class _Test:
+    """The routes that are compared. Only the dimensions count in which a route differs from control's."""
+
+    routes: Mapping[str, Route]
+    control: str
+
+    def has_run(self, variation: str, named: str, report: Report) -> bool:
+        """Return whether an answer to a unit of the variation `named` is from the route of `variation`.
+
+        If both routes accept the answer, the more specific one has run, and otherwise that of the named variation.
+        """
+        changed = self._changed(variation)
+        if not changed:
+            return variation == named
+
+        route = self.routes[variation]
+        if changed.intersection(route.drift(*report)):
+            return False
+
+        if variation == named:
+            rivals = [self.control] if variation != self.control else [*self.routes]
+            return not any(self._is_more_specific(rival, variation, report) for rival in rivals)
+        is_also_of_named = named in self.routes and not changed.intersection(self.routes[named].drift(*report))
+        return not is_also_of_named or self._is_more_specific(variation, named, report)
+
+    def survives_fallback(self, variation: str) -> bool:
+        """Return whether the test changes only what a fallback model keeps: the prompt or the retrieval."""
+        changed = self._changed(variation)
+        return bool(changed) and changed <= {"prompt_version", "retrieval_profile"}
+
+    def _changed(self, variation: str) -> set[str]:
+        """Return the dimensions that tell a route from control's; for control, from those of all candidates."""
+        others = [self.control] if variation != self.control else [name for name in self.routes if name != variation]
+        differences = [self.routes[variation].conflicts(self.routes[other]) for other in others]
+        return set().union(*differences) if all(differences) else set()
+
+    def _is_more_specific(self, variation: str, other: str, report: Report) -> bool:
+        """Return whether a variation pins the reported model, while the other has its alias at the same provider."""
+        route = self.routes[variation]
+        alias = self.routes[other]
+        if report[0] is None or route.model_route is None or alias.model_route is None:
+            return False
+        if route.conflicts(alias).keys() & route.drift(*report):
+            return False
+        return pins(route.model_route, alias.model_route)

@@ -1,0 +1,67 @@
+"""Divides the events of a flag into slices of whole units, so that memory does not grow with their number.
+
+Units are independent, so each slice is reduced on its own. Small slices also stay in the processor's cache.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import pairwise
+from mmap import ACCESS_READ, mmap
+from tempfile import TemporaryFile
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from unit_metrics.unit_values.duplicates import find_duplicates
+
+CALLS_PER_SLICE: Final = 200_000
+"""Larger slices leave the processor's cache. Smaller ones save no time."""
+
+Slices = Callable[[int], pa.Table]
+"""Returns the rows of a slice, given its number. Threads may call it at the same time."""
+
+
+@contextmanager
+def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
+    """Divide rows by their column `unit`, which is a hash. Several slices are kept in a scratch file."""
+    if count == 1:
+        only_slice = rows.read_all().combine_chunks()
+        yield lambda _: only_slice
+        return
+
+    with TemporaryFile() as scratch:
+
+        def read(number: int) -> pa.Table:
+            mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # until the rows are copied, or no longer used
+            pieces = pa.ipc.open_file(pa.py_buffer(mapped))
+            own = range(number, pieces.num_record_batches, count)
+            return pa.Table.from_batches(map(pieces.get_batch, own), rows.schema).combine_chunks()
+
+        with pa.ipc.new_file(scratch, rows.schema) as file:
+            for batch in rows:
+                for piece in _divide(batch, count):
+                    file.write_batch(piece)
+        scratch.flush()
+        yield read
+
+
+def without_copies(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
+    """Return each event once: of rows with the same `copy`, the first in the order of these columns."""
+    is_duplicate = find_duplicates(
+        rows["copy"].to_numpy(),
+        rows["time"].to_numpy(),
+        lambda suspects: [rows[name].take(suspects).to_numpy() for name in order],
+        within,
+    )
+    return rows.filter(pa.array(~is_duplicate)) if is_duplicate.any() else rows
+
+
+def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
+    """Return a piece for each slice."""
+    numbers = ((batch["unit"].to_numpy() >> 32) * count >> 32).astype(np.min_scalar_type(count))
+    order = np.argsort(numbers, kind="stable")
+    ordered = pc.take(batch, order, boundscheck=False)
+    starts = np.searchsorted(numbers, np.arange(count, dtype=numbers.dtype), sorter=order)
+    return [ordered[start:end] for start, end in pairwise([*starts, len(batch)])]

@@ -1,0 +1,135 @@
+"""The calls of a flag, counted by time slot, variation and route."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Self
+
+import duckdb
+import numpy as np
+import numpy.typing as npt
+
+from contracts.durations import MINUTE
+from contracts.flags import REPORTED
+from contracts.route_settings import HELPER_MODELS, STEP_MODELS
+from sinks.formats.arrays import Booleans, Coded, Integers
+from unit_metrics.query.templates import render
+from unit_metrics.unit_values.observations import NEVER
+from unit_metrics.unit_values.requests import find_evaluations
+
+_SLOT: Final = 5 * MINUTE
+
+_EVENTS_SINCE: Final = """
+    SELECT coalesce(epoch_us(max(greatest(events_since, facts_since))), 0) FROM retention WHERE flag_key = ?
+"""
+
+
+class Span(NamedTuple):
+    """A time span in µs. It includes `since` and excludes `until`."""
+
+    since: int
+    until: int
+
+    def contains(self, times: Integers) -> Booleans:
+        return (times >= self.since) & (times < self.until)
+
+    def within(self, other: "Span") -> "Span":
+        """Return the part of this span that is in the other one; it may be empty."""
+        return Span(max(self.since, other.since), min(self.until, other.until))
+
+    @property
+    def length(self) -> int:
+        return max(self.until - self.since, 0)
+
+
+ALWAYS: Final = Span(0, NEVER)
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """Columns with one row per time slot and kind of call, in order of time."""
+
+    slot: Integers
+    calls: Integers
+    first: Integers
+    last: Integers
+    """The times of the row's first and last call, in µs."""
+    version: Coded
+    variation: Coded
+    unit: Coded
+    """The assignment unit that the calls name; None in formats 1 and 2."""
+    route: Coded
+    """The model, prompt version, retrieval profile and settings that ran; None for what the calls do not say."""
+    settings: Sequence[str]
+    """The names of the settings that `route` keeps."""
+    event: Coded
+    is_evaluation: Booleans
+    """Whether the exposures only assign their units."""
+    is_incident: Booleans
+    """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
+    report: npt.NDArray[np.uint64]
+    """A hash of the variation and the route."""
+    has_segments: bool
+    """Whether any exposure names segments."""
+    events_since: int
+    """Earlier events were deleted because of their age; their facts stand in for them."""
+
+    @classmethod
+    def read(cls, connection: duckdb.DuckDBPyConnection, flag_key: str, named_settings: Iterable[str] = ()) -> Self:
+        """Read a flag's traffic, with the settings that its flag files name."""
+        settings = sorted({*named_settings, STEP_MODELS, HELPER_MODELS})
+        [(events_since,)] = connection.execute(_EVENTS_SINCE, [flag_key]).fetchall()
+        query = render(
+            "population/traffic.sql", flag_key=flag_key, slot=_SLOT, events_since=events_since, settings=settings
+        )
+        rows = connection.sql(query).to_arrow_table()
+        model, *others = (Coded.of(rows[dimension]) for dimension in REPORTED)
+        route = model.paired(*others)
+        variation = Coded.of(rows["variation"])
+        event = Coded.of(rows["event"])
+        is_evaluation = find_evaluations(
+            variation.codes,
+            event.codes,
+            names_route=route.where(lambda *report: any(report)),
+            fell_back=rows["fell_back"].to_numpy(),
+            is_unanswered=rows["is_incident"].to_numpy(),
+        )
+        return cls(
+            slot=rows["slot"].to_numpy(),
+            calls=rows["calls"].to_numpy(),
+            first=rows["first"].to_numpy(),
+            last=rows["last"].to_numpy(),
+            version=Coded.of(rows["contract_version"]),
+            variation=variation,
+            unit=Coded.of(rows["assignment_unit"]),
+            route=route,
+            settings=settings,
+            event=event,
+            is_evaluation=is_evaluation & event.where(bool),  # a fact has the route of only its first exposure
+            is_incident=rows["is_incident"].to_numpy(),
+            report=rows["report"].to_numpy(),
+            has_segments=bool(rows["has_segments"].to_numpy().any()),
+            events_since=events_since,
+        )
+
+    def of(self, variation: str) -> Booleans:
+        """Return which rows are of a variation."""
+        return self.variation.where(lambda name: name == variation)
+
+    def extent(self, rows: Booleans) -> Span | None:
+        """Return the span from the first to the last call of these rows; None without any."""
+        if not rows.any():
+            return None
+        return Span(int(self.first[rows].min()), int(self.last[rows].max()) + 1)
+
+    def by_slot(self, rows: Booleans) -> Integers:
+        """Return the calls of these rows in each slot that has any traffic."""
+        return np.add.reduceat(self.calls * rows, self._slot_starts) if len(rows) else self.calls
+
+    @property
+    def slot_times(self) -> Integers:
+        """The start of each slot that has any traffic."""
+        return self.slot[self._slot_starts] * _SLOT
+
+    @property
+    def _slot_starts(self) -> Integers:
+        return np.flatnonzero(np.diff(self.slot, prepend=-1))

@@ -1,0 +1,139 @@
+"""The values of a metric for the units of a group, with what shows that some are missing."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.flags import Metric
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.population.entries import Group
+from unit_metrics.unit_values.measuring import ONLY_UNREADABLE
+
+Floats = npt.NDArray[np.float64]
+
+
+class Failures(NamedTuple):
+    """How many of each unit's requests failed or were cancelled, and how many it made."""
+
+    unanswered: Integers
+    calls: Integers
+
+
+class Reports(NamedTuple):
+    """How many events each unit has in a metric's window, and how many answered requests."""
+
+    events: npt.NDArray[np.uint8]
+    answers: npt.NDArray[np.uint8]
+
+
+@dataclass(frozen=True, slots=True)
+class Values:
+    """A metric for the units of a group. It is the sum of their `total` divided by the sum of their `size`."""
+
+    is_due: Booleans
+    """Whose value is known, or known to be absent."""
+    is_read: Booleans
+    """For whom any row came."""
+    total: Floats
+    """NaN without a value."""
+    size: Floats | None = None
+    """The denominator of a ratio, or the number of calls; None for 1."""
+    calls: pa.ListArray | None = None
+    """The single values of a metric that compares calls, if a quantile or a view needs them."""
+    is_per_call: bool = False
+    lacking: npt.NDArray[np.float32] | None = None
+    """The share of the unit's events that lack the metric's field. None if that does not matter."""
+    reports: Reports | None = None
+    """None unless the events may come once per request."""
+    failures: Failures | None = None
+    identified: tuple[int, int] = (0, 0)
+    """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
+    parts: Sequence["Values"] = ()
+    """The numerator and the denominator of a ratio."""
+
+    @property
+    def means(self) -> Floats:
+        """Each unit's value; for a metric that compares calls, their mean."""
+        return self.total / np.maximum(self.size, 1) if self.is_per_call and self.size is not None else self.total
+
+
+def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> Values:
+    """Return a metric for the units of a group. With `per_step`, each step of a request should have an event."""
+    total, events = group.summary(metric.name), group.summary(metric.name, "_events")
+    is_unreadable = total == ONLY_UNREADABLE
+    if is_unreadable.any():
+        total = np.where(is_unreadable, np.nan, total)
+    is_read = ~np.isnan(total)
+    values = Values(
+        is_due,
+        is_read,
+        total,
+        lacking=group.summary(metric.name, "_lacking"),
+        reports=None if events is None else Reports(events, group.answers(metric.window_us, per_step=per_step)),
+        failures=Failures(group["unanswered"], group["calls"]),
+    )
+    values = _excuse_fields(values, group, "retries")
+    if is_expense(metric) and group["cache_hits"].any():
+        values = _excuse_cache_hits(values, group, metric)
+    if metric.per_call:
+        size = group.summary(metric.name, "_size").astype(float)
+        return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
+    return (
+        values
+        if metric.missing is None
+        else replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
+    )
+
+
+def is_expense(metric: Metric) -> bool:
+    """Return whether a metric is an amount in outcomes that should be low, such as a cost or a time."""
+    is_amount = metric.kind != "proportion" and metric.field is not None
+    return is_amount and metric.reads == "outcome" and metric.goal == "decrease"
+
+
+def reports_each_step(group: Group, metric: Metric) -> bool:
+    """Return whether a metric's events come about once per step, rather than once per request."""
+    events = group.summary(metric.name, "_events")
+    if events is None:
+        return False
+    requests = int(group.answers(metric.window_us).sum())
+    steps = int(group.answers(metric.window_us, per_step=True).sum())
+    return steps > requests and int(events.sum()) > (steps + requests) / 2
+
+
+def ratio_of(numerator: Values, denominator: Values) -> Values:
+    """Return the ratio of two metrics. Only a unit that has both has a value."""
+    total = np.where(np.isnan(denominator.total), np.nan, numerator.total)
+    return Values(
+        is_due=numerator.is_due & denominator.is_due,
+        is_read=~np.isnan(total),
+        total=total,
+        size=denominator.total,
+        failures=numerator.failures,
+        parts=[replace(part, size=None, calls=None, is_per_call=False) for part in (numerator, denominator)],
+    )
+
+
+def _excuse_fields(values: Values, group: Group, counted: str) -> Values:
+    """Expect no field in the events of some attempts: no model answered them, so they have no price."""
+    if values.lacking is None or not group[counted].any():
+        return values
+    excused = np.divide(group[counted], np.maximum(group["attempts"], 1), dtype=np.float32)
+    return replace(values, lacking=np.maximum(values.lacking - excused, 0))
+
+
+def _excuse_cache_hits(values: Values, group: Group, metric: Metric) -> Values:
+    """Expect no cost or time of cache hits. Those that have none are left out."""
+    hits = group["cache_hits"]
+    if metric.missing is None:
+        has_only_hits = (hits > 0) & (hits + group["retries"] == group["attempts"])
+        values = replace(values, is_due=values.is_due & (values.is_read | ~has_only_hits))
+    if values.reports:
+        events, answers = values.reports
+        with_hits = np.maximum(events, np.minimum(events + hits, answers))
+        values = replace(values, reports=Reports(with_hits.astype(np.uint8), answers))
+    return _excuse_fields(values, group, "cache_hits")

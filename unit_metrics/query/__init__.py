@@ -1,0 +1,1 @@
+"""The DuckDB views of the lake; `unit_metrics.views` connects to them."""

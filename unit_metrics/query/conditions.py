@@ -1,0 +1,83 @@
+"""The `where` of metrics in SQL. `sinks.formats.arrays.meet` is the same in Arrow."""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from contracts.conditions import BOOLEAN_WORDS, OF_GUARDRAILS, Condition
+from contracts.flags import Metric
+from sinks.sql_text import literal, quoted
+
+_EXACT: Final = 2**53  # doubles skip whole numbers beyond it
+
+Lookup = Callable[[str, str], str]
+"""Returns the entry of a column with a name, both given as SQL."""
+
+
+def in_map(column: str, name: str) -> str:
+    return f"{column}[{name}]"
+
+
+def in_entries(column: str, name: str) -> str:
+    """Look a name up in a list of entries, as the view `source.records` has them."""
+    return f"source.value_of({column}, {name})"
+
+
+def meets(metric: Metric, lookup: Lookup = in_map) -> str:
+    """Return whether an event meets all conditions of a metric; NULL if that is unknown, because it lacks a field."""
+    tests = []
+    for condition in metric.where:
+        if metric.reads == "guardrail" and condition.field in OF_GUARDRAILS:
+            tests.append(is_among(quoted(condition.field), condition))
+            continue
+        text = lookup("attributes", literal(condition.field))
+        number = lookup('"values"', literal(condition.field))
+        is_text = f"{number} IS NULL"
+        if condition.quoted_numbers:
+            is_text += f" OR {number} = {_as_number(text)}"
+        is_listed = f"if({is_text}, {_is_text_listed(text, condition)}, {_is_number_listed(number, condition)})"
+        tests.append(_decide(is_listed, condition))
+    return " AND ".join(tests) or "true"
+
+
+def is_among(cell: str, condition: Condition) -> str:
+    """Return whether a cell of any type meets a condition; NULL if it is empty, and the condition needs a value."""
+    text = f"{cell}::VARCHAR"
+    is_listed = _is_text_listed(text, condition)
+    if condition.quoted_numbers:
+        is_listed += f" OR (typeof({cell}) <> 'VARCHAR' AND {_spells(text, condition.quoted_numbers)})"
+    return _decide(f"({is_listed})", condition)
+
+
+def _decide(is_listed: str, condition: Condition) -> str:
+    """Apply `null` and `not`, given a test that is NULL without a value."""
+    if condition.needs_field:
+        return is_listed
+    return f"(coalesce({is_listed}, {condition.has_null}) <> {condition.is_negated})"
+
+
+def _is_text_listed(text: str, condition: Condition) -> str:
+    is_listed = f"nullif({text}, '') IN ({', '.join(map(literal, condition.texts or ['']))})"
+    if condition.numbers:
+        is_listed += f" OR {_spells(text, condition.numbers)}"
+    return is_listed
+
+
+def _is_number_listed(number: str, condition: Condition) -> str:
+    listed = [f"'{value!r}'::DOUBLE" for value in (*condition.numbers, *condition.quoted_numbers)]
+    return f"{number} IN ({', '.join(listed)})" if listed else "false"
+
+
+def _spells(text: str, numbers: Iterable[float]) -> str:
+    """Return whether a text is one of these numbers."""
+    tests = []
+    for number in numbers:
+        if isinstance(number, int) and abs(number) >= _EXACT:
+            tests.append(f"{text} = '{number}'")
+        else:
+            tests.append(f"{_as_number(text)} = '{number!r}'::DOUBLE")
+    return f"({' OR '.join(tests)}) IS TRUE"
+
+
+def _as_number(text: str) -> str:
+    words = ", ".join(f"'{word}': {number:g}" for word, number in BOOLEAN_WORDS.items())
+    return f"coalesce(TRY_CAST({text} AS DOUBLE), MAP {{{words}}}[lower(trim({text}))])"

@@ -1,0 +1,58 @@
+"""Explains why a query of the lake has failed."""
+
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import duckdb
+
+from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, StorageUnavailable, lack_of_space
+from sinks.committing.archives import table_files
+from sinks.committing.commit import MARKER
+from sinks.committing.lineage import newest_manifests
+from sinks.snapshot import missing_error
+from sinks.storage import WAY_OUT, is_bucket, location_of, open_storage
+from sinks.storage.file_cache import cache_of
+
+_LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+|segments/\w+)/[\w.-]+\.(parquet|arrow)")
+
+_RAISED: Final = re.compile(r"^(?:\w+\.)*(\w+): (.*)$", re.MULTILINE)
+"""The line of a traceback with the class of an exception, and its message."""
+
+
+def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
+    """Return the error as one line: `FilesReplaced`, `DamagedFile`, `StorageUnavailable`, or DuckDB's own message."""
+    place, text = location_of(lake), " ".join(str(error).replace("^", "").split())
+    if "Traceback (most recent call last)" in text and (raised := _RAISED.findall(str(error))):  # reading for DuckDB
+        kind, text = raised[-1]
+        for own in (StorageUnavailable, DamagedFile, FilesReplaced):
+            if kind == own.__name__:
+                return own(text)
+
+    named = _LAKE_FILE.search(text)
+    if named and ("No such file" in text or "No files found" in text):
+        return missing_error(open_storage(place), [named[0]])
+    if "No such file" in text or MARKER in text:
+        return FilesReplaced(f"{text}; table files were merged while the query ran, run it again")
+    if (named and isinstance(error, duckdb.InvalidInputException)) or "TProtocolException" in text:
+        return _undecodable(place, named[0] if named else None, text.partition(" LINE 1:")[0])
+    return lack_of_space(error) or EvidenceError(text)
+
+
+def _undecodable(place: str, name: str | None, message: str) -> EvidenceError:
+    """Return `DamagedFile` only for a file that fails its checksum. DuckDB does not always name the file."""
+    storage = open_storage(place)
+    files = [file for manifest in newest_manifests(storage) for file in table_files(storage, manifest)]
+    if is_bucket(place):
+        cache_of(place).forget_pieces()  # so that a restored file is downloaded again
+    if name or is_bucket(place):  # a whole bucket is too much to download
+        files = [file for file in files if file.name == name]
+
+    for file in files:
+        try:
+            with suppress(FileNotFoundError):
+                storage.source(file)
+        except DamagedFile:
+            return DamagedFile(f"{place}/{file.name} is damaged; {WAY_OUT}")
+    return EvidenceError(f"{message}; try again, or check all files: evidence verify --lake-only")

@@ -1,0 +1,146 @@
+"""Describes metrics for the SQL templates: which rows each one reads, and which facts already hold its value."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from contracts.aggregates import traits
+from contracts.flags import DEFAULT_WINDOW, Contract, Metric
+from contracts.versions import UNREADABLE
+from unit_metrics.query.conditions import in_entries, in_map, meets
+from unit_metrics.unit_values.aggregating import aggregate_sql, as_counted_sql
+
+EventName = tuple[str, str]
+"""The kind of an event, and its `event` or `guardrail`."""
+
+MOST_COUNTED: Final = 255
+"""Of a unit's answers and events, where these are compared. That takes a byte each."""
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A metric as a column of a query."""
+
+    name: str
+    """Within the query. A number, because DuckDB ignores case and metric names do not."""
+    title: str
+    """In the result."""
+    metric: Metric
+    carriers: Sequence[str] | None
+    """The contract versions whose facts hold the metric as it is defined here; None for all."""
+    is_by_unit: bool
+    """Whether some of its events name no flag. No fact has those."""
+
+    @property
+    def aggregate(self) -> str:
+        """The SQL aggregate of a unit's readings. A reading of a `count` is 1, or the count that a fact holds."""
+        return aggregate_sql(self.metric, self.name)
+
+    @property
+    def reads_values(self) -> bool:
+        return traits(self.metric.aggregate).reads_values
+
+    @property
+    def counts_events(self) -> bool:
+        return traits(self.metric.aggregate).counts_events
+
+    @property
+    def unreadable_mark(self) -> str | None:
+        """The value by which an outcome says that `missing` must not stand in for the metric's field."""
+        metric = self.metric
+        if metric.reads != "outcome" or metric.table or metric.field is None or metric.missing is None:
+            return None
+        return UNREADABLE + metric.field
+
+    def meets(self, *, has_maps: bool) -> str:
+        """Return the SQL for whether an event meets the metric's conditions, in a view with maps or with entries."""
+        return meets(self.metric, in_map if has_maps else in_entries)
+
+    @property
+    def counted(self) -> str:
+        """The SQL for a unit's aggregate as the metric counts it."""
+        return as_counted_sql(self.metric, self.name)
+
+    @property
+    def may_report_calls(self) -> bool:
+        """Whether its events may come once per request, so that counting both shows what is missing."""
+        is_counted = is_owed_per_request(self.metric) or self.metric.per_call
+        return is_counted and _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """Metrics that read the same rows."""
+
+    name: str
+    unit: str | None
+    """The attribute that names whose rows are read; None for the assigned unit."""
+    table: str | None
+    """The relation of a warehouse table; None for the lake's events."""
+    columns: Sequence[Column]
+
+    @property
+    def longest_window(self) -> int:
+        return max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
+
+
+def sources_of(
+    metrics: Mapping[str, Metric], versions: Sequence[Contract], by_unit: Collection[EventName] | None
+) -> list[Source]:
+    """Group metrics, given by title. The first source has the events of the assigned unit, even without any metric.
+
+    `by_unit` are the events that may name no flag; None if any may.
+    """
+    from unit_metrics.warehouse.views import relation  # noqa: PLC0415 - loads DuckDB, which a worker may not need
+
+    groups: dict[tuple[str | None, str | None], list[Column]] = {(None, None): []}
+    for number, (title, metric) in enumerate(metrics.items()):
+        is_by_unit = by_unit is None or metric.unit is not None or (metric.reads, metric.event) in by_unit
+        column = Column(f"m{number}", title, metric, _carriers(metric, versions), is_by_unit)
+        table = relation(metric) if metric.table else None
+        groups.setdefault((metric.unit, table), []).append(column)
+
+    return [
+        Source(f"source_{number}", unit, table, columns)
+        for number, ((unit, table), columns) in enumerate(groups.items())
+    ]
+
+
+def is_owed_per_request(metric: Metric) -> bool:
+    """Return whether a request without an event may be a missing value: a term of a sum, or a safety check."""
+    return metric.aggregate == "sum" or metric.reads == "guardrail"
+
+
+def needs_every_value(metric: Metric) -> bool:
+    """Return whether an event that lacks the metric's field may change its value, as a missing term changes a sum."""
+    return metric.reads == "outcome" and _reads_every_value(metric)
+
+
+def _reads_every_value(metric: Metric) -> bool:
+    return traits(metric.aggregate).reads_values and not traits(metric.aggregate).is_ordered
+
+
+def names_alone(unit_events: str) -> str:
+    """Return a query for the `EventName` of events without a flag, given the relation that has them."""
+    return f"""
+        SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM {unit_events}
+        UNION
+        FROM source.deleted_names
+    """  # noqa: S608 - our own names
+
+
+def is_same_question(one: Metric, other: Metric) -> bool:
+    """Return whether two metrics have the same value for the same events."""
+    return all(
+        getattr(one, name) == getattr(other, name)
+        for name in ("name", "event", "field", "aggregate", "window_us", "reads", "unit", "table", "where", "after_us")
+    )
+
+
+def _carriers(metric: Metric, versions: Sequence[Contract]) -> list[str] | None:
+    carriers = [
+        contract.version
+        for contract in versions
+        if any(is_same_question(metric, carried) for carried in contract.fact_metrics)
+    ]
+    return None if len(carriers) == len(versions) else carriers

@@ -1,0 +1,108 @@
+"""Tells the open events in a snapshot's segments from those that were decided after the segment was written.
+
+The decided ones are in the tables. They are looked up once, at the latest when a query needs open events.
+"""
+
+from collections.abc import Callable, Iterator
+from functools import cached_property
+from typing import Final
+
+import duckdb
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from sinks.formats.arrays import Booleans, Coded, Integers
+from sinks.snapshot import Snapshot
+from unit_metrics.query.lazy import Scannable
+from unit_metrics.query.segment_rows import COLUMNS, Segment, SegmentRows
+
+DECIDED_TABLES: Final = ("events", "unjoined")
+
+_DECIDED: Final = """
+    -- A row is a block of 64 offsets, with a bit for each whose record is in the tables and may still be in a segment.
+    WITH decided AS (
+        SELECT generation, topic, partition, "offset"
+        FROM events WHERE "offset" >= $first_offset AND event_time >= make_timestamptz($first_time)
+        UNION ALL
+        SELECT generation, topic, partition, "offset" FROM unjoined WHERE "offset" >= $first_offset
+    ),
+    blocks AS (
+        SELECT
+            topic, generation, partition, "offset" >> 6 AS block, bit_or(1::UBIGINT << ("offset" & 63)::UBIGINT) AS bits
+        FROM decided
+        GROUP BY ALL
+    )
+    SELECT topic, generation, partition, list(block ORDER BY block) AS blocks, list(bits ORDER BY block) AS bits
+    FROM blocks
+    GROUP BY ALL
+"""
+
+_Log = tuple[str, int, int]
+"""A topic, its generation and a partition."""
+
+_IS_OPEN: Final = pa.field("is_open", pa.bool_())
+
+
+def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot) -> pa.Table:
+    """Return the offsets of decided events, given a connection that has the `DECIDED_TABLES`."""
+    # No event before this offset or this time is open, so that no older files are read.
+    segments = [segment for _, segment in snapshot.segments]
+    offsets = [first for segment in segments for first, _ in segment.offsets.values()]
+    first_offset = 0 if any(segment.has_carried for segment in segments) else min(offsets)
+    first_time = min(segment.min_event_time for segment in segments)
+    return connection.sql(_DECIDED, params={"first_offset": first_offset, "first_time": first_time}).to_arrow_table()
+
+
+class OpenEvents:
+    """The open events of a snapshot. `decided` returns what `read_decided` does."""
+
+    def __init__(self, rows: SegmentRows, decided: Callable[[], pa.Table]) -> None:
+        self._rows = rows
+        self._read_decided = decided
+        self._marks: dict[str, pa.BooleanArray] = {}
+
+    def look_up(self, decided: pa.Table) -> None:
+        """Take what `read_decided` has returned, in place of calling `decided` later."""
+        self._read_decided = lambda: decided
+
+    def marked(self) -> Scannable:
+        """Return the rows of the segments with the column `is_open`."""
+        return Scannable(COLUMNS.append(_IS_OPEN), self._read)
+
+    def _read(self, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+        for segment in self._rows.segments():
+            if segment.file.name not in self._marks:
+                self._marks[segment.file.name] = pa.array(np.concatenate([*self._find_open(segment)]))
+            is_open = self._marks[segment.file.name]
+
+            for rows in segment.read([name for name in schema.names if name != _IS_OPEN.name]):
+                yield rows.append_column(_IS_OPEN, is_open[: len(rows)]).select(schema.names)
+                is_open = is_open[len(rows) :]
+
+    def _find_open(self, segment: Segment) -> Iterator[Booleans]:
+        origins = ["generation", "record_partition"] if segment.file.has_carried else []
+        for rows in segment.read(["offset", "topic", *origins]):
+            offsets = rows["offset"].to_numpy()
+            logs = Coded.of(rows["topic"]).paired(*(Coded.of(rows[name]) for name in origins))
+
+            is_open = np.ones(len(rows), bool)
+            for code, named in enumerate(logs.values):
+                log = named if origins else (named, segment.generation, segment.partition)
+                own = np.flatnonzero(logs.codes == code)
+                is_open[own] = ~self._is_decided(log, offsets[own])
+            yield is_open
+
+    def _is_decided(self, log: _Log, offsets: Integers) -> Booleans:
+        blocks, bits = self._decided.get(log, (np.zeros(0, np.int64), np.zeros(0, np.uint64)))
+        near = slice(*np.searchsorted(blocks, [offsets.min() >> 6, (offsets.max() >> 6) + 1]))
+        places = np.flatnonzero(np.unpackbits(bits[near].view(np.uint8), bitorder="little"))
+        return np.isin(offsets, (blocks[near][places >> 6] << 6) | (places & 63))
+
+    @cached_property
+    def _decided(self) -> dict[_Log, tuple[Integers, npt.NDArray[np.uint64]]]:
+        """The blocks of offsets and their bits."""
+        rows = self._read_decided()
+        logs = zip(*rows.select(["topic", "generation", "partition"]).to_pydict().values(), strict=True)
+        blocks, bits = ([each.values.to_numpy() for each in rows[name]] for name in ("blocks", "bits"))
+        return dict(zip(logs, zip(blocks, bits, strict=True), strict=True))

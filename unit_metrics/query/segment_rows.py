@@ -1,0 +1,128 @@
+"""The rows of a snapshot's segments, in the columns that queries have for them."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.columns import EVENT
+from sinks.committing.manifest import SegmentRef
+from sinks.formats.parquet import gathered
+from sinks.formats.segments import Source, stored
+from sinks.snapshot import Snapshot, missing_error
+from sinks.storage import Storage, parallel
+from unit_metrics.query.lazy import Scannable
+
+_COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+
+_ROWS: Final = 100_000
+_BYTES: Final = 32 * 2**20
+"""Batches are put together up to these sizes. Each takes DuckDB about a millisecond, however small it is."""
+
+_AT_A_TIME: Final = 16  # files that are fetched from a bucket
+
+
+def _as_list(field: pa.Field) -> pa.Field:
+    """Return a map as a list of entries: DuckDB looks for repeated keys in each map, which takes 0.6 µs an entry."""
+    kind = field.type
+    return field.with_type(pa.list_(pa.struct([kind.key_field, kind.item_field]))) if pa.types.is_map(kind) else field
+
+
+_ORIGINS: Final = {"generation": "origin_generation", "record_partition": "origin_partition"}
+"""Where a record was read, and the columns that say so for one that was carried over from an earlier generation."""
+
+COLUMNS: Final = pa.schema(
+    [
+        pa.field("partition", pa.int32()),
+        *(_as_list(field) for field in EVENT if field.name not in _ORIGINS.values()),
+        *(pa.field(name, pa.int32()) for name in _ORIGINS),
+    ]
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Segment:
+    """A segment of a partition, with its rows."""
+
+    file: SegmentRef
+    source: Source
+    generation: int
+    partition: int
+
+    def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        """Yield these of the `COLUMNS`."""
+        usual = {"partition": self.partition, "record_partition": self.partition, "generation": self.generation}
+        origins = {name: own for name, own in _ORIGINS.items() if self.file.has_carried and name in names}
+        in_file = [*(name for name in names if name not in usual), *origins.values()] or ["offset"]
+        schema = pa.schema(map(COLUMNS.field, names or ["partition"]))
+
+        def column(rows: pa.Table, field: pa.Field) -> pa.Array:
+            if field.name not in usual:
+                return _in_one(rows[field.name]).view(field.type)
+            value = pa.scalar(usual[field.name], field.type)
+            if field.name in origins:
+                return _in_one(rows[origins[field.name]]).fill_null(value)
+            return pa.repeat(value, len(rows))
+
+        for rows in gathered(self.source.tables(in_file), _ROWS, _BYTES):
+            yield pa.RecordBatch.from_arrays([column(rows, field) for field in schema], schema=schema)
+
+
+def _in_one(column: pa.ChunkedArray) -> pa.Array:
+    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()  # which always copies
+
+
+class SegmentRows:
+    """The rows of a snapshot's segments. Some may be of other flags."""
+
+    def __init__(self, storage: Storage, snapshot: Snapshot) -> None:
+        self._storage = storage
+        self._snapshot = snapshot
+        self._extracts = _extract_flag(storage, snapshot)
+
+    def all(self) -> Scannable:
+        return Scannable(COLUMNS, lambda schema: (rows for each in self.segments() for rows in each.read(schema.names)))
+
+    def segments(self) -> Iterator[Segment]:
+        """Yield the segments; each file is open while its segment is used."""
+        listed = self._snapshot.segments
+        for first in range(0, len(listed), _AT_A_TIME):
+            some = listed[first : first + _AT_A_TIME]
+            places = parallel(self._place, (file for _, file in some))
+            for (manifest, file), place in zip(some, places, strict=True):
+                yield Segment(file, stored(file, place), self._snapshot.generation, manifest.partition)
+
+    def _place(self, segment: SegmentRef) -> str | pa.BufferReader:
+        extract = self._extracts.get(segment.name)
+        return self._storage.source(segment) if extract is None else pa.BufferReader(extract)
+
+
+def _extract_flag(storage: Storage, snapshot: Snapshot) -> dict[str, pa.Buffer | None]:
+    """Return by name what `_extract` gives for the segments that the snapshot's flag shares with other flags."""
+    if snapshot.flag is None:
+        return {}
+    shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1]
+    try:
+        paths = parallel(storage.source, shared)
+    except FileNotFoundError:
+        raise missing_error(storage, [segment.name for segment in shared]) from None
+    return {segment.name: _extract(segment, path, snapshot.flag) for segment, path in zip(shared, paths, strict=True)}
+
+
+def _extract(segment: SegmentRef, path: str, flag: str) -> pa.Buffer | None:
+    """Return a flag's rows of a segment as a file in memory, or None if they are over a quarter of it.
+
+    Every query would otherwise decompress the events of all flags again.
+    """
+    batches = stored(segment, path).batches
+    masks = [pc.is_in(read(["flag_key"])["flag_key"], pa.array([flag])) for read in batches]
+    if 4 * sum(mask.true_count for mask in masks) > segment.rows:
+        return None
+
+    pieces = [read(EVENT.names).filter(mask) for read, mask in zip(batches, masks, strict=True) if mask.true_count]
+    buffer = pa.BufferOutputStream()
+    with pa.ipc.new_file(buffer, EVENT, options=_COMPRESSED) as file:
+        file.write_table(pa.Table.from_batches(pieces, EVENT).unify_dictionaries().combine_chunks())
+    return buffer.getvalue()

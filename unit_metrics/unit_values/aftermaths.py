@@ -1,0 +1,41 @@
+"""The time from a call during an outage to its unit's next call. Events in it are taken for outcomes of the first."""
+
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+
+from contracts.flags import ALLOWED_EARLINESS
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.unit_values.observations import NEVER
+from unit_metrics.unit_values.readings import as_places
+
+
+@dataclass(frozen=True, slots=True)
+class Aftermaths:
+    """A row is a call during an outage, in order of unit and time."""
+
+    unit: Integers
+    since: Integers
+    until: Integers
+
+    @classmethod
+    def of(cls, unit: Integers, time: Integers, is_offline: Booleans) -> Self:
+        """Find them, given all calls of their units."""
+        rows = np.flatnonzero(np.isin(unit, unit[is_offline]))
+        rows = rows[np.lexsort((time[rows], unit[rows]))]
+        unit, time, is_offline = unit[rows], time[rows], is_offline[rows]
+
+        next_call = np.full(len(rows), NEVER)
+        np.copyto(next_call[:-1], time[1:], where=unit[1:] == unit[:-1])
+        return cls(unit[is_offline], time[is_offline], next_call[is_offline] - ALLOWED_EARLINESS)
+
+    def contain(self, unit: Integers, time: Integers) -> Booleans:
+        """Return which events are in an aftermath of their unit."""
+        is_contained = np.isin(unit, self.unit)
+        rows = np.flatnonzero(is_contained)
+        unit, time = unit[rows], time[rows]
+
+        latest = np.searchsorted(as_places(self.unit, self.since), as_places(unit, time), "right") - 1
+        is_contained[rows] = (latest >= 0) & (self.unit[latest] == unit) & (time < self.until[latest])
+        return is_contained

@@ -1,0 +1,119 @@
+"""Reduces exposures to the attempts of requests, and finds the failed requests among them, as `requests` defines it."""
+
+from dataclasses import replace
+from enum import IntEnum
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.flags import REPORTED, Contract, Metric
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.unit_values.observations import NEVER, Floats, Observations
+from unit_metrics.unit_values.observing import duplicate_keys, hash_texts, is_excluded, observe_rows
+from unit_metrics.unit_values.query import is_excluded_sql
+from unit_metrics.unit_values.requests import NO_TRACE, find_evaluations, find_last_attempts
+from unit_metrics.unit_values.sliding import SlidingUnits
+
+FAILURE_RATE: Final = Metric("failed", "", "failed", "proportion", "mean", NEVER, "decrease")
+
+ATTEMPT_COLUMNS: Final = {"event", "segments", "fallback_used", "failed", "cancelled", *REPORTED}
+FAILURE_COLUMNS: Final = ATTEMPT_COLUMNS | {"trace_id", "event_id", "checksum", "values"}
+
+_ATTEMPTS: Final = """\
+WITH attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
+  SELECT *, coalesce({route}) IS NOT NULL AS names_route
+  FROM source.records
+  WHERE {exposures}
+    AND NOT {is_excluded}
+  QUALIFY names_route OR NOT bool_or(names_route AND NOT fallback_used) OVER (PARTITION BY variation)
+    OR bool_or(fallback_used OR failed OR cancelled) OVER (PARTITION BY variation, event, names_route)
+)"""
+
+_FAILED: Final = """\
+requests AS (  -- the last attempt of each
+  FROM attempts
+  QUALIFY 1 = row_number() OVER (
+    PARTITION BY variation, unit_id, coalesce(trace_id, copy::VARCHAR)
+    ORDER BY event_time DESC, failed IS TRUE, cancelled IS TRUE
+  )
+), units AS (
+  SELECT variation, unit_id, avg((({has_failed}) IS TRUE)::DOUBLE) AS value
+  FROM requests
+  WHERE {span}
+  GROUP BY variation, unit_id
+)"""
+
+
+class _Mark(IntEnum):
+    """The bits of an attempt's label."""
+
+    NAMES_ROUTE = 1
+    FALLBACK_USED = 2
+    FAILED = 4
+    CANCELLED = 8
+
+
+def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, keys: Integers | int = 0) -> Observations:
+    """Return the exposures that are not excluded, with their marks as label, and the name of their event as rank."""
+    attempts = replace(observe_rows(contract, exposures), value=values, rank=hash_texts(exposures["event"]))
+    attempts.key[:] = keys
+    for column in REPORTED:
+        attempts.label[np.asarray(exposures[column].is_valid())] = _Mark.NAMES_ROUTE
+    for mark in (_Mark.FALLBACK_USED, _Mark.FAILED, _Mark.CANCELLED):
+        attempts.label[is_set(exposures[mark.name.lower()])] |= mark.value
+    return attempts.at((attempts.variation >= 0) & ~is_excluded(contract, exposures))
+
+
+def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> Observations:
+    """Return the same with the value 1 for a failure, and their request as key."""
+    has_failed = ~is_answered(exposures) if with_cancelled else is_set(exposures["failed"])
+    trace = hash_texts(exposures["trace_id"])
+    request = np.where(trace == NO_TRACE, duplicate_keys(exposures), trace)
+    return observe_attempts(contract, exposures, has_failed.astype(float), request)
+
+
+def without_evaluations(attempts: Observations, since: int) -> Observations:
+    """Return the attempts from a time on that are no flag evaluations."""
+    is_evaluation = find_evaluations(
+        attempts.variation,
+        attempts.rank,
+        names_route=_has(attempts, _Mark.NAMES_ROUTE),
+        fell_back=_has(attempts, _Mark.FALLBACK_USED),
+        is_unanswered=_has(attempts, _Mark.FAILED | _Mark.CANCELLED),
+    )
+    return attempts.at(~is_evaluation & (attempts.time >= since))
+
+
+def failure_rates(attempts: Observations, since: int) -> SlidingUnits:
+    """Return each unit's share of failed requests, in the spans that begin at a time or later."""
+    rows = without_evaluations(attempts, since)
+    failed, cancelled = _has(rows, _Mark.FAILED), _has(rows, _Mark.CANCELLED)
+    last = find_last_attempts(rows.unit, rows.variation, rows.key, rows.time, failed=failed, cancelled=cancelled)
+    requests = rows.at(last == np.arange(len(rows)))
+    return SlidingUnits.of_readings(FAILURE_RATE, requests.by_unit())
+
+
+def attempts_sql(contract: Contract, exposures: str) -> str:
+    """Return the start of a query that defines `attempts`, given the condition that selects exposures."""
+    return _ATTEMPTS.format(route=", ".join(REPORTED), exposures=exposures, is_excluded=is_excluded_sql(contract))
+
+
+def failure_rates_sql(span: str, *, with_cancelled: bool) -> str:
+    """Return the SQL that defines `units` from `attempts`, given the condition for their time."""
+    return _FAILED.format(has_failed="failed OR cancelled" if with_cancelled else "failed", span=span)
+
+
+def is_answered(exposures: pa.Table) -> Booleans:
+    """Return which calls got an answer; the others may not know their model."""
+    return ~is_set(exposures["failed"]) & ~is_set(exposures["cancelled"])
+
+
+def is_set(column: pa.ChunkedArray) -> Booleans:
+    """Return a column of booleans, with false for null."""
+    return np.asarray(pc.fill_null(column, fill_value=False))
+
+
+def _has(attempts: Observations, marks: int) -> Booleans:
+    return attempts.label & int(marks) > 0

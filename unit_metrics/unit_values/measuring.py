@@ -1,0 +1,106 @@
+"""Computes the metrics of entries from the readings in their metric windows."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.aggregates import traits
+from contracts.flags import ALLOWED_EARLINESS, Metric
+from sinks.formats.arrays import Booleans
+from unit_metrics.query.metrics import MOST_COUNTED, Column, Source, needs_every_value
+from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups, as_counted
+from unit_metrics.unit_values.entering import Entering
+from unit_metrics.unit_values.pairs import Events, Pairs, first_rows, least
+
+ONLY_UNREADABLE: Final = -np.inf
+"""The total of a unit whose values could not be read. `missing` does not stand in for it."""
+
+_UNNAMED: Final = -1  # the variation of a reading without a flag
+
+
+def measure(
+    entering: Entering, readings: Events, sources: Sequence[Source], longest_window: int, *, with_calls: bool
+) -> dict[str, Any]:
+    """Return the columns of entries that their readings determine, given each reading once.
+
+    The first source has the lake's events. `with_calls` adds the single values of all metrics that compare calls, even
+    if no quantile needs them.
+    """
+    pairs = entering.beside(readings, range(-ALLOWED_EARLINESS, longest_window))
+    is_mismatched = _find_mismatched(entering, readings, pairs, longest_window)
+    is_within = pairs.age < sources[0].longest_window
+    measured: dict[str, Any] = {
+        "answered": pairs.where(is_within).having(readings["is_outcome"]).counts > 0,
+        "variation_mismatch": pairs.where(is_within & is_mismatched).counts > 0,
+    }
+
+    matched = pairs.where(~is_mismatched)
+    for column in (column for source in sources for column in source.columns):
+        for part, values in _summarise(column, matched, readings, with_calls=with_calls):
+            measured[column.name + part] = values
+    return measured
+
+
+def _find_mismatched(entering: Entering, readings: Events, pairs: Pairs, window: int) -> Booleans:
+    """Return which readings name a variation that their unit has not met by the end of the entry's window."""
+    calls, named = entering.calls, readings["named"].take(pairs.event)
+    suspects = np.flatnonzero((named != _UNNAMED) & (named != entering.variation.take(pairs.entry)))
+
+    is_mismatched = np.zeros(len(named), bool)
+    for variation in np.flatnonzero(np.bincount(named[suspects])):
+        is_own = calls["variation"] == variation
+        met_at = least(calls["time"][is_own], calls.unit[is_own], calls.unit_count)
+        is_unmet = met_at[entering.unit] >= entering.time + window
+        own = suspects[named[suspects] == variation]
+        is_mismatched[own] = is_unmet[pairs.entry[own]]
+    return is_mismatched
+
+
+def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bool) -> Iterator[tuple[str, Any]]:
+    """Yield the parts of a metric, each with the end of its column's name.
+
+    A reading is null if the metric does not read its event, and NaN if the event lacks the field.
+    """
+    metric, values = column.metric, readings[column.name]
+    within = pairs.where((pairs.age >= metric.least_age) & (pairs.age < metric.window_us))
+    read = within.having(readings.table[column.name].is_valid().to_numpy())
+    known = read.having(~np.isnan(values))
+
+    if metric.per_call:
+        singles = as_counted(metric, values).take(known.event)
+        yield "", np.where(known.counts > 0, np.bincount(known.entry, singles, known.entry_count), np.nan)
+        yield "_size", known.counts
+        if with_calls or metric.quantile:
+            yield "_calls", _as_lists(singles, known)
+    else:
+        deciding = _deciding(metric, known, readings)
+        total = aggregate_groups(metric, values.take(deciding.event), deciding.entry, deciding.counts)
+        if column.unreadable_mark:
+            unreadable = read.having(readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy())
+            total = np.where((unreadable.counts > 0) & (known.counts == 0), ONLY_UNREADABLE, total)
+        yield "", total
+
+    if needs_every_value(metric):
+        yield "_lacking", np.divide(read.counts - known.counts, np.maximum(read.counts, 1), dtype=np.float32)
+    if column.may_report_calls:
+        yield "_events", np.minimum(read.counts, MOST_COUNTED).astype(np.uint8)
+
+
+def _deciding(metric: Metric, pairs: Pairs, readings: Events) -> Pairs:
+    """Return the pairs that an aggregate depends on. The checksum orders those of one time, and favours no value."""
+    if not traits(metric.aggregate).is_ordered:
+        return pairs
+    order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]
+    if traits(metric.aggregate).reduction.picks == "last":
+        order = [~column for column in order]
+    return pairs.at(first_rows(pairs.entry, pairs.entry_count, *order))
+
+
+def _as_lists(values: Numbers, pairs: Pairs) -> pa.ListArray:
+    """Return the values of each entry, given that of each pair; null without any."""
+    by_entry = np.argsort(pairs.entry.astype(np.min_scalar_type(pairs.entry_count)), kind="stable")  # a radix sort
+    starts = np.append(0, np.cumsum(pairs.counts)).astype(np.int32)
+    return pa.ListArray.from_arrays(starts, values.take(by_entry), mask=pa.array(pairs.counts == 0))

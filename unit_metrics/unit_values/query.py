@@ -1,0 +1,77 @@
+"""The units of a span of time and their values in SQL, so that people can see what a rollback rule has counted.
+
+Each function returns the start of a query, which defines `units` with `variation`, `unit_id` and `value`. A metric that
+compares calls has a row for each call, and a ratio has the column `denominator` too.
+"""
+
+from collections.abc import Collection
+from itertools import pairwise
+from typing import Literal, NamedTuple
+
+from contracts.aggregates import traits
+from contracts.flags import Contract, Metric, Ratio
+from contracts.times import format_time
+from sinks.sql_text import literal, texts
+from unit_metrics.query.metrics import sources_of
+from unit_metrics.unit_values.observing import RANDOMISED
+from unit_metrics.unit_values.sliding import LOOKBACK
+
+
+class Question(NamedTuple):
+    """Which units to show. Times are in µs."""
+
+    units: Literal["entries", "outcomes", "exposures", "ended windows"]
+    """As in `Timeline.first_entries`, or in the constructors of `SlidingUnits`."""
+    since: int
+    until: int
+    known_until: int
+    """Later readings do not count."""
+    segment: tuple[str, str] | None = None
+    """An attribute, and its value at entry."""
+
+
+def units_sql(contract: Contract, metric: Metric | Ratio, question: Question) -> str:
+    from unit_metrics.query.templates import render  # noqa: PLC0415 - loads DuckDB, which a worker does not need
+
+    sources = [sources_of({part.name: part}, [contract], None)[-1] for part in metric.parts]
+    sql = render(
+        "unit_values/query.sql",
+        contract=contract,
+        metric=metric,
+        question=question,
+        sources=sources,
+        is_excluded=is_excluded_sql(contract),
+        is_tested=_is_during(contract, RANDOMISED) if contract.states else "true",
+        is_offline=_is_during(contract, {"offline"}),
+        picks_first=traits(metric.parts[0].aggregate).reduction.picks == "first",
+        lookback=LOOKBACK,
+        pause=min(metric.window_us, LOOKBACK),
+        time=format_time,
+    )
+    return "\n".join(line for line in sql.splitlines() if line.strip())
+
+
+def overall_sql(metric: Metric | Ratio) -> str:
+    """Return the aggregate that gives the metric of some rows of `units`."""
+    if isinstance(metric, Ratio):
+        return "sum(value) / sum(denominator)"
+    return "avg(value)" if metric.quantile is None else f"quantile_cont(value, {metric.quantile})"
+
+
+def is_excluded_sql(contract: Contract) -> str:
+    """Return whether the flag file excludes an exposure by its `segments`."""
+    tests = []
+    if contract.exclusions:
+        tests.append(f"list_has_any(segments, {texts(contract.exclusions)})")
+    if contract.eligible_segment is not None:
+        tests.append(f"len(segments) > 0 AND NOT list_contains(segments, {literal(contract.eligible_segment)})")
+    return f"({' OR '.join(tests)}) IS TRUE" if tests else "false"
+
+
+def _is_during(contract: Contract, states: Collection[str]) -> str:
+    tests = []
+    for (state, since), (_, until) in pairwise([*contract.states, ("", 0)]):
+        if state in states:
+            end = f" AND event_time < '{format_time(until)}'" if until else ""
+            tests.append(f"event_time >= '{format_time(since)}'{end}")
+    return f"({' OR '.join(tests)})" if tests else "false"

@@ -1,0 +1,190 @@
+"""The readings of a metric, each once and in order, and the values that units have by those of any span of time."""
+
+import math
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Final, Self
+
+import numpy as np
+import numpy.typing as npt
+
+from contracts.flags import Metric, Ratio
+from sinks.formats.arrays import Booleans, Integers, is_first, is_shared
+from unit_metrics.unit_values.aggregating import aggregate_ranges, as_counted
+from unit_metrics.unit_values.duplicates import find_duplicates
+from unit_metrics.unit_values.observations import (
+    ANY_VARIATION,
+    IGNORED,
+    NEVER,
+    UNREADABLE_VALUE,
+    Floats,
+    Observations,
+    hash_rows,
+)
+
+_BY_UNIT: Final = ("total", "size", "start", "latest")
+
+
+@dataclass(frozen=True, slots=True)
+class UnitValues:
+    """A metric for some units. Unless it is a quantile, it is the sum of `total` divided by the sum of `size`."""
+
+    metric: Metric | Ratio
+    total: Floats
+    """NaN without a value."""
+    size: Floats
+    """The denominator of a ratio, the number of calls of a metric that compares calls, or else 1."""
+    latest: Integers
+    """The time of the unit's last reading; 0 without any."""
+    start: Integers
+    """Where the unit's calls begin in `calls`."""
+    calls: Floats
+
+    @property
+    def is_known(self) -> Booleans:
+        return ~np.isnan(self.total)
+
+    def at(self, rows: Integers | slice) -> Self:
+        return replace(self, **{name: getattr(self, name)[rows] for name in _BY_UNIT})
+
+    def where(self, is_kept: Booleans) -> Self:
+        return self.at(np.flatnonzero(is_kept))
+
+    def updated(self, rows: Integers, values: Self) -> Self:
+        """Return a copy in which some units have other values."""
+        columns = {name: getattr(self, name).copy() for name in _BY_UNIT}
+        for name, column in columns.items():
+            column[rows] = getattr(values, name)
+        return replace(self, **columns)
+
+    def singles(self) -> tuple[Integers, Floats]:
+        """Return the unit and the value of all that the metric compares: calls, or else units."""
+        known = np.flatnonzero(self.is_known)
+        if not self.metric.per_call:
+            return known, self.total[known]
+        owner, rows = expand_ranges(self.start[known], self.size[known].astype(np.int64))
+        return known[owner], self.calls[rows]
+
+    def count_beyond(self, threshold: float, *, is_above: bool) -> Floats:
+        """Return for each unit how many of its `singles` are beyond a threshold."""
+        is_beyond = np.greater if is_above else np.less
+        if not self.metric.per_call:
+            return is_beyond(self.total, threshold).astype(float)
+        counts: Floats = np.append(0.0, np.cumsum(is_beyond(self.calls, threshold)))
+        return counts.take(self.start + self.size.astype(np.int64)) - counts.take(self.start)
+
+    def overall(self) -> float:
+        """Return the metric of all units together; NaN without any value, and infinite for a ratio to nothing."""
+        is_known = self.is_known
+        if not is_known.any():
+            return math.nan
+        if self.metric.quantile is not None:
+            return float(np.quantile(self.singles()[1], self.metric.quantile))
+        with np.errstate(divide="ignore", invalid="ignore"):
+            return float(self.total[is_known].sum() / self.size[is_known].sum())
+
+    def divided_by(self, denominator: Self, ratio: Ratio) -> Self:
+        """Return a ratio. Only a unit that has both parts has a value."""
+        total = np.where(denominator.is_known, self.total, np.nan)
+        latest = np.maximum(self.latest, denominator.latest)
+        return replace(self, metric=ratio, total=total, size=np.nan_to_num(denominator.total), latest=latest)
+
+
+@dataclass(frozen=True)
+class Readings:
+    """What a metric counts, in order of unit and time."""
+
+    metric: Metric
+    rows: Observations
+    unreadable: "Readings | None" = None
+
+    @classmethod
+    def of(cls, metric: Metric, rows: Observations) -> Self:
+        """Set the rows apart whose value could not be read."""
+        is_unreadable = rows.value == UNREADABLE_VALUE
+        unreadable = cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
+        return cls(metric, rows.at(~is_unreadable), unreadable)
+
+    def find(self, unit: Integers, time: Integers | int) -> Integers:
+        """Return the row of each unit's first reading from a time on."""
+        return np.searchsorted(self._places, as_places(unit, time))
+
+    def between(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
+        """Return the value of each unit by its readings in a span of time."""
+        metric = self.metric
+        start = self.find(unit, since)
+        stop = np.maximum(self.find(unit, until), start)
+
+        value = aggregate_ranges(metric, self._values, start, stop)
+        if metric.missing is not None:
+            value[stop == start] = metric.missing
+        if self.unreadable:
+            value[(stop == start) & (self.unreadable.find(unit, until) > self.unreadable.find(unit, since))] = np.nan
+        size = (stop - start).astype(float) if metric.per_call else np.ones(len(unit))
+
+        latest = np.zeros(len(unit), np.int64)
+        latest[stop > start] = self.rows.time[stop[stop > start] - 1]
+        return UnitValues(metric, value * size, size, latest, start, self._values)
+
+    def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
+        """Return the value of each unit by the readings in its metric window, as far as they are before a time."""
+        end = np.minimum(entered_at + self.metric.window_us, until)
+        return self.between(unit, entered_at + self.metric.least_age, end)
+
+    @cached_property
+    def _places(self) -> npt.NDArray[np.complex128]:
+        return as_places(self.rows.unit, self.rows.time)
+
+    @cached_property
+    def _values(self) -> Floats:
+        return as_counted(self.metric, self.rows.value) if self.metric.per_call else self.rows.value
+
+
+def each_once(readings: Observations, within: int) -> Observations:
+    """Return the readings that count, without duplicates, in order of unit, time and checksum.
+
+    Of the copies of an event, the highest version counts; then the earliest, or without a flag the first by rank. A
+    version without a flag replaces the others however far apart they are.
+    """
+    has_key = readings.key != 0
+    events = readings.at(has_key)
+    has_flag = events.variation != ANY_VARIATION
+
+    def order(rows: Integers) -> list[Integers]:
+        return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
+
+    reach = np.where((events.version > 0) & ~has_flag, NEVER, within)
+    counts = readings.value != IGNORED
+    counts[has_key] &= ~find_duplicates(events.key, events.time, order, reach)
+    return _break_ties(readings.at(counts).by_unit())
+
+
+def follows_within(events: Observations, length: int) -> Booleans:
+    """Return which events come less than so many µs after another of their unit. They are in order of unit and time."""
+    return ~is_first(events.unit) & (np.diff(events.time, prepend=0) < length)
+
+
+def as_places(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:
+    """Return numbers that sort by unit and time: complex ones sort by their real part first, and hold µs exactly."""
+    places = np.empty(len(unit), np.complex128)
+    places.real = unit
+    places.imag = time
+    return places
+
+
+def expand_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
+    """Return for all rows of some ranges the number of the range, and the row."""
+    owner = np.repeat(np.arange(len(start)), length)
+    return owner, np.arange(len(owner)) + (start + length - np.cumsum(length))[owner]
+
+
+def _break_ties(readings: Observations) -> Observations:
+    """Order the readings of one unit and time without favouring a value. Those without a flag have no checksum."""
+    rows = np.flatnonzero(is_shared(readings.unit, readings.time))
+    if not len(rows):
+        return readings
+    tied = readings.at(rows)
+    checksum = np.where(tied.variation == ANY_VARIATION, hash_rows(tied.unit, tied.key, tied.value), tied.rank)
+    order = np.arange(len(readings))
+    order[rows] = rows[np.lexsort((checksum, tied.time, tied.unit))]
+    return readings.at(order)

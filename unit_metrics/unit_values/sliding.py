@@ -1,0 +1,136 @@
+"""The values of units in sliding windows, for all windows at once. A unit counts once in each window and variation."""
+
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple, Self
+
+import numpy as np
+
+from contracts.aggregates import traits
+from contracts.durations import HOUR
+from contracts.flags import ALLOWED_EARLINESS, Metric
+from sinks.formats.arrays import Integers, is_first
+from unit_metrics.unit_values.observations import ANY_VARIATION, EXCLUDED, HASHES, UNTESTED, Observations
+from unit_metrics.unit_values.readings import Readings, UnitValues, expand_ranges, follows_within
+from unit_metrics.unit_values.timeline import Timeline
+
+LOOKBACK: Final = 3 * HOUR
+"""How far before an event its unit's earlier events are known, in µs."""
+
+_FILTER_SIZE: Final = 2**19
+
+
+class Stays(NamedTuple):
+    """A row is a unit in consecutive windows in which it has one value."""
+
+    firsts: Observations
+    """Its first event in these windows."""
+    begin: Integers
+    end: Integers
+    """The numbers of the first window, and of the one after the last."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlidingUnits:
+    """The events that put units into windows, and the readings that give their values."""
+
+    events: Observations
+    """In order of variation, unit and time."""
+    readings: Readings
+    delay: int = 0
+    """How long after its event a unit enters the windows, in µs."""
+
+    @classmethod
+    def of_readings(cls, metric: Metric, readings: Observations) -> Self:
+        """Return the units that have readings in a window. These are in order of unit and time, and have variations."""
+        rows = readings.by_variation()
+        rows = replace(rows, unit=rows.variation * HASHES + rows.unit)
+        if traits(metric.aggregate).reduction.picks == "first":
+            rows = rows.at(~follows_within(rows, min(metric.window_us, LOOKBACK)))
+        return cls(rows, Readings(metric, rows))
+
+    @classmethod
+    def of_outcomes(cls, timeline: Timeline) -> Self:
+        """Return the same for a metric's events. The exposure before each says whether it counts, and for whom."""
+        [metric], [readings] = timeline.metric.parts, timeline.distinct
+        rows, exposures = timeline.last_exposures(readings)
+        age = readings.time[rows] - exposures.time
+        is_known = age < LOOKBACK
+
+        variation = readings.variation.copy()
+        inherits = is_known & (variation[rows] == ANY_VARIATION)
+        variation[rows[inherits]] = exposures.variation[inherits]
+        counts = variation != ANY_VARIATION
+        counts[rows[is_known & ((exposures.label == EXCLUDED) | (age >= metric.window_us))]] = False
+        return cls.of_readings(metric, replace(readings, variation=variation).at(counts))
+
+    @classmethod
+    def of_exposures(cls, timeline: Timeline) -> Self:
+        """Return the units that are exposed in a window, with their values so far."""
+        exposures = timeline.exposures.at(timeline.exposures.label >= UNTESTED)
+        return cls(exposures.by_variation(), timeline.readings[0])
+
+    @classmethod
+    def of_ended_windows(cls, timeline: Timeline) -> Self:
+        """Return the units whose metric window ends in a window. Only an exposure after a pause begins one."""
+        window = timeline.metric.window_us
+        exposures = timeline.exposures.at(timeline.exposures.label >= UNTESTED)
+        entries = exposures.at(~follows_within(exposures, min(window, LOOKBACK)))
+        return cls(entries.by_variation(), timeline.readings[0], delay=window)
+
+    @property
+    def enter_at_exposure(self) -> bool:
+        return self.events is not self.readings.rows
+
+    @property
+    def arrivals(self) -> Observations:
+        """The events at the times at which they enter the windows."""
+        return replace(self.events, time=self.events.time + self.delay)
+
+    def stays(self, ends: Integers, length: int) -> Stays:
+        """Return the units of the windows with these evenly spaced ends and this length. A window excludes its end."""
+        limits = ends - self.delay
+        events = self.events.at((self.events.time >= limits[0] - length) & (self.events.time < limits[-1]))
+        is_new = is_first(events.variation, events.unit)
+
+        # A slot is one window of one unit. The unit's value changes in the slots in which an event enters or leaves.
+        slots = len(ends) + 1
+        first_slot = (np.cumsum(is_new) - 1) * slots
+        enters = first_slot + _next_window(limits, events.time)
+        leaves = first_slot + _next_window(limits, events.time + length)
+        changes = [enters, leaves]
+        for readings in filter(None, [self.readings, self.readings.unreadable]) if self.enter_at_exposure else ():
+            start = readings.find(events.unit[is_new], int(ends[0]))
+            owner, rows = expand_ranges(start, readings.find(events.unit[is_new], int(ends[-1])) - start)
+            changes.append(owner * slots + _next_window(ends, readings.rows.time[rows]))
+        slot = np.sort(np.concatenate(changes))
+        slot = slot[is_first(slot)]
+
+        first = np.searchsorted(leaves, slot, "right")
+        present = np.flatnonzero(np.searchsorted(enters, slot, "right") > first)
+        return Stays(events.at(first[present]), slot[present] % slots, slot[present + 1] % slots)
+
+    def values(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
+        """Return the values of units, given their first event in a window and the window's end."""
+        metric = self.readings.metric
+        if self.enter_at_exposure:
+            return self.readings.after_entry(unit, since, until)
+        if not metric.per_call:
+            until = np.minimum(until, since + metric.window_us)
+        return self.readings.between(unit, since, until)
+
+
+def select_recent(metric: Metric, seen: Observations, since: int) -> Observations:
+    """Return the events that the spans from a time on depend on. Sorting all of `LOOKBACK` takes five times as long."""
+    is_recent = seen.time >= since - ALLOWED_EARLINESS
+    is_context = (seen.time >= since - LOOKBACK) & (
+        seen.is_exposure | (traits(metric.aggregate).reduction.picks == "first")
+    )
+    has_readings = np.zeros(_FILTER_SIZE, bool)  # units that share a slot only cost time
+    has_readings[seen.unit[is_recent & ~seen.is_exposure] & _FILTER_SIZE - 1] = True
+    return seen.at(is_recent | (is_context & has_readings.take(seen.unit & _FILTER_SIZE - 1)))
+
+
+def _next_window(ends: Integers, time: Integers) -> Integers:
+    """Return the number of the first window that ends after each time."""
+    step = int(ends[1] - ends[0]) if len(ends) > 1 else 1
+    return np.clip((time - int(ends[0])) // step + 1, 0, len(ends))

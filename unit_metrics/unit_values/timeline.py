@@ -1,0 +1,181 @@
+"""The exposures and readings of one metric: which units entered when, and their values as they were at any time."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+
+from contracts.aggregates import traits
+from contracts.durations import DAY
+from contracts.flag_files import Goal
+from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, Ratio
+from sinks.formats.arrays import Booleans, Integers, is_first
+from unit_metrics.unit_values.aftermaths import Aftermaths
+from unit_metrics.unit_values.entering import first_calls
+from unit_metrics.unit_values.observations import ANY_VARIATION, HASHES, OFFLINE, Observations
+from unit_metrics.unit_values.observing import states_at
+from unit_metrics.unit_values.readings import Readings, UnitValues, as_places, each_once, follows_within
+
+_FEW: Final = 0.01
+"""With a second reading in a smaller share of units, a metric counts as reported once per unit."""
+
+
+@dataclass(frozen=True)
+class Timeline:
+    """One metric of a flag. Times are in µs."""
+
+    contract: Contract
+    metric: Metric | Ratio
+    observations: Observations
+
+    @cached_property
+    def exposures(self) -> Observations:
+        """In order of unit and time, also those outside the test."""
+        return self.observations.at(self.observations.is_exposure).by_unit()
+
+    @cached_property
+    def tested(self) -> Observations:
+        """The exposures that take part in the test."""
+        return self.exposures.at(self.exposures.label >= 0)
+
+    @cached_property
+    def distinct(self) -> Sequence[Observations]:
+        """The readings of each part of the metric, each once."""
+        seen = self.observations
+        parts = [seen.at(~seen.is_exposure & (seen.label == number)) for number in range(len(self.metric.parts))]
+        return [each_once(part, self.contract.window_us) for part in parts]
+
+    @cached_property
+    def readings(self) -> Sequence[Readings]:
+        """Those that count for entries. A unit keeps the events of every variation that it was exposed to."""
+        kept = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct]
+        return [*map(Readings.of, self.metric.parts, kept)]
+
+    def values(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
+        """Return the values of some entries by their readings before a time."""
+        values, *denominator = (readings.after_entry(unit, entered_at, until) for readings in self.readings)
+        return values.divided_by(denominator[0], self.metric) if isinstance(self.metric, Ratio) else values
+
+    def first_entries(self, since: int) -> "Entries":
+        """Return each unit at its first exposure in the test from a time on."""
+        exposures = self.tested.at(self.tested.time >= since)
+        firsts = _first_of_runs(exposures, exposures.unit)
+        return Entries(self, firsts, firsts.time + self.metric.window_us)
+
+    def repeated_entries(self) -> "Entries":
+        """Return each unit at its first exposure in each `period_of` the metric, so that later harm shows too.
+
+        Periods begin at another time for each unit. An entry ends the window of the one before, so it is left out if
+        the metric needs the rest of that window.
+        """
+        period, window = period_of(self.metric), self.metric.window_us
+        shift = (self.tested.unit / HASHES * period).astype(np.int64)
+        entries = _first_of_runs(self.tested, self.tested.unit, (self.tested.time + shift) // period)
+        if may_wait(self.metric) or any(part.after_us for part in self.metric.parts):
+            entries = entries.at(~follows_within(entries, window))
+
+        end = entries.time + window
+        returns = np.flatnonzero(follows_within(entries, window))
+        end[returns - 1] = entries.time[returns] - ALLOWED_EARLINESS
+        return Entries(self, entries, end)
+
+    @cached_property
+    def wait(self) -> int:
+        """How long after its entry a unit's value can show harm. Until then, a later event may still improve it."""
+        waits = [0]
+        for number, (part, goal) in enumerate(_with_goals(self.metric)):
+            if _is_bad_without_event(part, goal) or (improves_with_events(part, goal) and self.is_repeated(number)):
+                waits.append(part.window_us)
+        return max(waits)
+
+    def is_repeated(self, part: int = 0) -> bool:
+        """Return whether units have several readings in a metric window."""
+        is_further = follows_within(self.distinct[part], self.metric.parts[part].window_us)
+        return bool(is_further.sum() > _FEW * (~is_further).sum())
+
+    def last_exposures(self, readings: Observations) -> tuple[Integers, Observations]:
+        """Return the rows of the readings that follow an exposure of their unit, and the last such exposure of each."""
+        exposures = self.exposures
+        places = as_places(exposures.unit, exposures.time - ALLOWED_EARLINESS)
+        last = np.searchsorted(places, as_places(readings.unit, readings.time), "right") - 1
+        rows = np.flatnonzero(np.append(exposures.unit, -1)[last] == readings.unit)
+        return rows, exposures.at(last[rows])
+
+    def _is_mismatched(self, readings: Observations) -> Booleans:
+        exposures = self.exposures.at(self.exposures.label != OFFLINE)
+        met = exposures.unit << 16 | exposures.variation
+        met = np.append(-1, np.sort(met[is_first(met)]))
+        named = readings.unit << 16 | readings.variation
+        is_mismatched: Booleans = met[np.searchsorted(met, named, "right") - 1] != named
+        return is_mismatched & np.not_equal(readings.variation, ANY_VARIATION)
+
+    def _is_from_outage(self, readings: Observations) -> Booleans:
+        """Return which readings are in the state `offline`, or follow a call in it."""
+        exposures = self.exposures
+        aftermaths = Aftermaths.of(exposures.unit, exposures.time, exposures.label == OFFLINE)
+        is_offline = states_at(self.contract, readings.time).where(lambda state: state == "offline")
+        return is_offline | aftermaths.contain(readings.unit, readings.time)
+
+
+class Entries:
+    """The exposures at which units enter, in order of time."""
+
+    def __init__(self, timeline: Timeline, exposures: Observations, end: Integers) -> None:
+        """Take exposures in order of unit, and the time from which readings no longer count for each."""
+        by_time = np.argsort(exposures.time, kind="stable")
+        self.exposures = exposures.at(by_time)
+        self.end = end[by_time]
+        self._timeline = timeline
+        self._final = timeline.values(exposures.unit, exposures.time, end).at(by_time)
+
+    def between(self, since: int, until: int, variations: Sequence[int]) -> Integers:
+        """Return the rows of those that entered some variations in a span of time."""
+        first, stop = np.searchsorted(self.exposures.time, [since, until])
+        is_wanted = [self.exposures.variation[first:stop] == variation for variation in variations]
+        return np.flatnonzero(np.logical_or.reduce(is_wanted)) + int(first)
+
+    def values(self, rows: Integers, at: int) -> UnitValues:
+        """Return the values that some entries had at a time."""
+        final = self._final.at(rows)
+        pending = np.flatnonzero(final.latest >= at)
+        if not len(pending):
+            return final
+        pending = pending[np.argsort(self.exposures.unit[rows[pending]])]  # lookups in order are three times as fast
+        entries = self.exposures.at(rows[pending])
+        return final.updated(pending, self._timeline.values(entries.unit, entries.time, at))
+
+
+def period_of(metric: Metric | Ratio) -> int:
+    """Return the length of time in which a unit enters at most once. A call's value needs no whole window."""
+    needs_window = not metric.per_call or any(part.after_us for part in metric.parts)
+    return max(metric.window_us, DAY) if needs_window else DAY
+
+
+def may_wait(metric: Metric | Ratio) -> bool:
+    """Return whether the values of a metric may show harm only once its window has ended."""
+    return any(
+        _is_bad_without_event(part, goal) or improves_with_events(part, goal) for part, goal in _with_goals(metric)
+    )
+
+
+def improves_with_events(metric: Metric, goal: Goal) -> bool:
+    return traits(metric.aggregate).reduction.trend == ("rises" if goal == "increase" else "falls")
+
+
+def _first_of_runs(exposures: Observations, *keys: Integers) -> Observations:
+    """Return the first exposure of each run of equal keys."""
+    run = np.cumsum(is_first(*keys)) - 1
+    return exposures.at(first_calls(run, exposures.time, exposures.variation, exposures.label))
+
+
+def _is_bad_without_event(metric: Metric, goal: Goal) -> bool:
+    """Return whether a unit has a value before its first event that this event may improve, as for a purchase."""
+    return metric.missing is not None and (goal == "increase" or metric.missing > 0)
+
+
+def _with_goals(metric: Metric | Ratio) -> list[tuple[Metric, Goal]]:
+    """Return each part with the direction in which it improves the metric."""
+    opposite: Goal = "decrease" if metric.goal == "increase" else "increase"
+    return [*zip(metric.parts, (metric.goal, opposite), strict=False)]

@@ -1,0 +1,347 @@
+"""The lake in DuckDB: a connection with the views that `views.sql` and `flag_views.py` define.
+
+A connection reads the files that the manifests named when it was made; connect again for newer data. Workers may write
+meanwhile. When a compaction replaces files that a query reads, the query fails and never returns a wrong result: run it
+again on a new connection, as `reading` does.
+"""
+# ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quoted` or `literal` escaped
+
+import glob
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from string import Template
+from typing import Final, TypeVar
+
+import duckdb
+import pyarrow as pa
+
+from contracts.changes import epochs, undecided
+from contracts.dead_letters import REASONS
+from contracts.fates import MARKS, UNJOINED_REASONS
+from contracts.flags import DIMENSIONS, Metric
+from contracts.times import to_datetime
+from sinks.committing.lineage import read_lake
+from sinks.formats import version_1
+from sinks.formats.tables import TABLES, day_of
+from sinks.snapshot import Selection, Snapshot, missing_error, select_tables, snapshot_of_unit, take_snapshot
+from sinks.sql_text import literal, no_rows, parquet_rows, selected
+from sinks.storage import Storage, is_bucket, location_of, open_storage
+from unit_metrics.population.view import create_comparison_views
+from unit_metrics.query.failures import explained
+from unit_metrics.query.flag_views import flag_views
+from unit_metrics.query.metrics import names_alone
+from unit_metrics.query.open_events import DECIDED_TABLES, OpenEvents, read_decided
+from unit_metrics.query.retries import again
+from unit_metrics.query.segment_rows import SegmentRows
+from unit_metrics.query.session import open_database
+from unit_metrics.query.templates import render
+from unit_metrics.query.view_tables import contract_tables, manifest_tables, range_table
+from unit_metrics.warehouse.views import add_tables
+
+_T = TypeVar("_T")
+
+
+def _counts(condition: str, names: Iterable[str]) -> str:
+    """Return a column for each name, with the number of rows that meet the condition; `{}` in it is the name."""
+    return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
+
+
+def _template(name: str) -> Template:
+    return Template((Path(__file__).parent / "query" / name).read_text(encoding="utf-8"))
+
+
+_VIEWS: Final = _template("views.sql").substitute(
+    marked=_counts("list_contains(flags, {})", MARKS), open_units=render("query/open_units.sql")
+)
+
+_ACCOUNT: Final = _template("account.sql").substitute(
+    unjoined=_counts("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
+    refused=_counts(
+        "fate = 'refused' AND reason = {}", [*(each for each in REASONS if each not in UNJOINED_REASONS), "rerouted"]
+    ),
+)
+
+
+def connect(  # noqa: PLR0913 - each narrows what is read
+    lake: str | Path,
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
+    since: int = 0,
+) -> duckdb.DuckDBPyConnection:
+    """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
+
+    `checkpoints` leaves out all facts that were published after these, given by partition.
+
+    With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
+    have the records without a flag, from a day before its first metric window to a day after its last; give
+    `longest_window` (µs) for a longer window than the lake's contracts have. There is no `account` then, see
+    `unaccounted`. `UnknownFlag` if the lake does not know the flag. `since` (µs) leaves out its earlier days.
+
+    Without `flag_views` there are no `metrics_…`, `units_…` and `comparison_…`, which take most of the time.
+
+    Nothing in it writes to the lake. `LakeError` if there is no lake at the path, `DamagedFile` if a file is not what
+    was written, `StorageUnavailable` if the lake cannot be read.
+    """
+    place = location_of(lake)
+    storage = open_storage(place)
+    read_lake(storage)
+
+    def attempt() -> duckdb.DuckDBPyConnection:
+        snapshot = take_snapshot(storage, flag, longest_window, since)
+        if flag is not None and snapshot.missing:  # otherwise only the queries fail that need such a file
+            raise missing_error(storage, snapshot.missing)
+        return _connect_to(place, storage, snapshot, checkpoints, with_flag_views=flag_views)
+
+    return again(attempt)
+
+
+def unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
+    """Return how many records of all flags have no fate, by the manifests alone; the view `account` reads every row."""
+    return int(connection.sql("SELECT getvariable('unaccounted')").fetchall()[0][0])
+
+
+@contextmanager
+def reading(  # noqa: PLR0913 - those of `connect`
+    lake: str | Path,
+    read: Callable[[duckdb.DuckDBPyConnection], _T],
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
+    since: int = 0,
+) -> Iterator[_T]:
+    """Yield the result of `read` on a connection to the lake, which is closed after the block.
+
+    Reads again if a compaction replaces files meanwhile. Raises the errors of `connect` and `explained`.
+    """
+
+    def once() -> tuple[duckdb.DuckDBPyConnection, _T]:
+        connection = connect(
+            lake, checkpoints, flag=flag, flag_views=flag_views, longest_window=longest_window, since=since
+        )
+        with _closed_on_error(connection, lake):
+            return connection, read(connection)
+
+    connection, found = again(once)
+    with closing(connection):
+        yield found
+
+
+def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: Selection) -> _T:
+    """Return the result of `read` on a connection that has only the selected tables. Otherwise like `reading`."""
+    place = location_of(lake)
+    storage = open_storage(place)
+    read_lake(storage)
+
+    return again(lambda: _ask_tables(place, select_tables(storage, selection), selection.tables, read))
+
+
+def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
+    """Return the result of `read` on a connection that has all records of a unit, but few others. Like `reading`."""
+    place = location_of(lake)
+    storage = open_storage(place)
+    read_lake(storage)
+
+    def attempt() -> _T:
+        connection = _connect_to(place, storage, snapshot_of_unit(storage, unit), None, with_flag_views=False)
+        with closing(connection), _closed_on_error(connection, place):
+            return read(connection)
+
+    return again(attempt)
+
+
+def _connect_to(
+    place: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
+) -> duckdb.DuckDBPyConnection:
+    connection = _open_database(place, snapshot)
+    with _closed_on_error(connection, place):
+        _create_views(connection, place, storage, snapshot, checkpoints, with_flag_views=with_flag_views)
+        if with_flag_views:
+            reconnect = partial(_connect_to, place, storage, snapshot, checkpoints, with_flag_views=False)
+            create_comparison_views(connection, snapshot.versions_by_flag, reconnect)
+    return connection
+
+
+def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
+    connection = open_database()
+    connection.execute("SET parquet_metadata_cache = true")  # table files never change
+    if is_bucket(place):
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        files = BucketFiles(place, snapshot.files)
+        if snapshot.flag is not None:  # its queries read nearly all of these files
+            files.fetch_small()
+        connection.register_filesystem(files)
+    else:
+        connection.execute("SET async_threads = 0")  # to read local files ahead in other threads only adds CPU time
+    return connection
+
+
+@contextmanager
+def _closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) -> Iterator[None]:
+    """Close the connection if the block raises; turn errors of DuckDB into those of `explained`."""
+    try:
+        yield
+    except duckdb.Error as error:
+        connection.close()
+        raise explained(lake, error) from None
+    except BaseException:
+        connection.close()
+        raise
+
+
+def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
+    connection: duckdb.DuckDBPyConnection,
+    place: str,
+    storage: Storage,
+    snapshot: Snapshot,
+    checkpoints: Mapping[int, int] | None,
+    *,
+    with_flag_views: bool,
+) -> None:
+    queries = {table: _table_query(place, table, snapshot) for table in TABLES}
+    unsaid = ", ".join(f"nullif({name}, '') AS {name}" for name in DIMENSIONS)  # the files' columns cannot be null
+    queries["facts"] = f"SELECT * REPLACE ({unsaid}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    views = {table: table for table in TABLES} | {"facts": "source.facts"}
+
+    connection.execute("CREATE SCHEMA source")
+    open_events = _create_segments(connection, place, storage, snapshot)
+    # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
+    # takes 20 s. So these views read no files until all others exist.
+    for table, view in views.items():
+        connection.execute(f"CREATE VIEW {view} AS {_no_rows_of(table)}")
+    connection.execute(_VIEWS)
+    _fill_tables(connection, storage, snapshot, queries["facts"])
+    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
+        _create_account(connection, storage, snapshot)
+
+    metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
+    add_tables(connection, place, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
+    if with_flag_views:
+        _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
+
+    for table, view in views.items():
+        connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
+
+    # Nearly all queries of a flag need this. Within a query it takes a database of its own, and twice as long.
+    if snapshot.flag is not None and snapshot.segments:
+        open_events.look_up(read_decided(connection, snapshot))
+
+
+def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot, facts: str) -> None:
+    """Insert what manifests and contracts say. `facts` is the query that reads the facts."""
+    contracts = snapshot.contracts
+    numbers = epochs(contracts, _first_used(connection, facts, undecided(contracts)))
+    for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
+        if rows:
+            schema = connection.table(name).to_arrow_table().schema
+            connection.from_arrow(pa.Table.from_pylist(rows, schema)).insert_into(name)
+
+    connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
+    connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
+
+
+def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: Snapshot) -> None:
+    connection.execute(_ACCOUNT)
+    if snapshot.manifests:
+        for name in ("undelivered", "removed", "lost"):
+            connection.from_arrow(range_table(storage, snapshot.manifests, name)).insert_into(f"source.{name}")
+
+
+def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot, unit_events: str | None) -> None:
+    """Create the views of each flag. `unit_events` is the query that reads that table; None leaves its rows out."""
+    manifests = snapshot.manifests
+    by_unit: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
+    if unit_events and any(file.table == "unit_events" for file in snapshot.files):
+        # Which events these are is worth a look only if some facts have lost theirs.
+        has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
+        by_unit = {*connection.sql(names_alone(f"({unit_events})")).fetchall()} if has_lost else None
+    for statement in flag_views(snapshot.versions_by_flag, by_unit):
+        connection.execute(statement)
+
+
+def _published_by(checkpoints: Mapping[int, int] | None) -> str:
+    """Return the condition for facts that were published by these checkpoints."""
+    if checkpoints is None:
+        return "true"
+    newest = "".join(f" WHEN {partition} THEN {checkpoint}" for partition, checkpoint in checkpoints.items())
+    return f"checkpoint <= CASE partition{newest} ELSE -1 END" if newest else "false"
+
+
+def _no_rows_of(table: str) -> str:
+    return no_rows([*TABLES[table], pa.field("dt", pa.date32())])
+
+
+def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
+    """Return the query that reads the snapshot's rows of a table."""
+    missing = set(snapshot.missing)
+    files = [file for file in snapshot.files if file.table == table]
+    files.sort(key=lambda file: (file.name in missing, file.name))  # creating a view opens its first file
+    if not files:
+        return _no_rows_of(table)
+
+    root = glob.escape(place)
+    paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
+    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
+    if staged := {f"{place}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
+        cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
+        day = f"CASE filename {cases} ELSE {day} END"
+
+    schema = TABLES[table]
+    columns = selected(schema, version_1.MISSING.get(table, {}))
+    query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
+    if snapshot.flag is None or "flag_key" not in schema.names:
+        return query
+    without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""
+    return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
+
+
+def _create_segments(
+    connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot
+) -> OpenEvents:
+    """Create the views over the files of open events, which are read when they are queried."""
+    rows = SegmentRows(storage, snapshot)
+    open_events = OpenEvents(rows, partial(_read_decided, place, snapshot))
+    marked = open_events.marked()
+    views = {
+        "segments": connection.from_arrow(rows.all()),
+        "open_events": connection.from_arrow(marked).filter("is_open").select("* EXCLUDE (is_open)"),
+    }
+
+    connection.execute("USE source")
+    for name, view in views.items():
+        (view if snapshot.flag is None else view.filter(f"flag_key = {literal(snapshot.flag)}")).create_view(name)
+    connection.execute("USE memory.main")
+    return open_events
+
+
+def _read_decided(place: str, snapshot: Snapshot) -> pa.Table:
+    return _ask_tables(place, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
+
+
+def _ask_tables(
+    place: str, snapshot: Snapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
+) -> _T:
+    """Return the result of `read` on a connection of its own, which has only these tables."""
+    with closing(_open_database(place, snapshot)) as connection, _closed_on_error(connection, place):
+        for table in tables:
+            connection.execute(f"CREATE VIEW {table} AS {_table_query(place, table, snapshot)}")
+        return read(connection)
+
+
+def _first_used(connection: duckdb.DuckDBPyConnection, facts: str, versions: Sequence[str]) -> dict[str, int]:
+    """Return when the first window of each of these versions began, in µs; versions without facts are left out."""
+    if not versions:
+        return {}  # each flag has one epoch: no need to read files
+    used = connection.execute(
+        f"SELECT contract_version, epoch_us(min(window_start)) FROM ({facts}) "
+        "WHERE contract_version IN ? GROUP BY contract_version",
+        [list(versions)],
+    )
+    return dict(used.fetchall())

@@ -1,0 +1,26 @@
+"""Reads the tables of the warehouse that a rollback rule's metric names."""
+
+import numpy as np
+
+from contracts.flags import Metric, Ratio
+from unit_metrics.unit_values.observations import NEVER, Observations, together
+from unit_metrics.unit_values.observing import observe_table
+
+
+def add_table_rows(lake: str, metric: Metric | Ratio, seen: Observations, now: int) -> tuple[Observations, int]:
+    """Return the events with the rows of their units, and how far all tables are complete. Raises UnreadableTable."""
+    from unit_metrics.warehouse.rows import rows_of  # noqa: PLC0415 - DuckDB takes a quarter of a worker's start
+
+    exposures = seen.at(seen.is_exposure)
+    parts, known_until = [seen], NEVER
+    for number, part in enumerate(metric.parts):
+        if part.table is None:
+            continue
+        newest = 0
+        for batch in rows_of(part.table, part.field, lake, part.where):
+            rows = observe_table(part, batch, exposures)
+            rows.label[:] = number
+            newest = int(rows.time[rows.time <= now].max(initial=newest))  # the table may be from last night
+            parts.append(rows.at(np.isin(rows.unit, exposures.unit)))
+        known_until = min(known_until, newest)
+    return together(parts), known_until

@@ -1,0 +1,78 @@
+"""Tables that metrics name, as relations of a connection to the lake."""
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+import duckdb
+import pyarrow as pa
+
+from contracts.errors import UnreadableTable
+from contracts.flags import Metric
+from sinks.sql_text import literal
+from unit_metrics.query.lazy import Lazy
+from unit_metrics.warehouse.rows import ROWS, rows_of
+
+_UNREAD = pa.schema([("relation", pa.string()), ("problem", pa.string())])
+
+_TRACED = """
+    CREATE VIEW {name} AS
+    WITH traces AS (
+        -- A row is a trace with its first call. A request may have several, as when it is retried.
+        SELECT trace_id, arg_min(unit_id, (event_time, unit_id)) AS unit_id, min(event_time) AS event_time
+        FROM source.records
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND trace_id IS NOT NULL
+        GROUP BY trace_id
+    )
+    SELECT traces.unit_id, traces.event_time, scores.value
+    FROM {name}_by_trace AS scores
+    JOIN traces ON traces.trace_id = scores.unit_id
+"""
+
+
+def relation(metric: Metric) -> str:
+    """Return the name of the relation that has the rows of a metric's table."""
+    return "source.table_" + hashlib.sha256(repr((metric.table, metric.field, metric.where)).encode()).hexdigest()[:16]
+
+
+def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterable[Metric]) -> None:
+    """Create the relations of these metrics. Each is read whenever a query needs it.
+
+    One that cannot be read has no rows, and `source.unread` has a row that says why.
+    """
+    unreadable: dict[str, str] = {}
+
+    def read(name: str, metric: Metric) -> Iterator[pa.RecordBatch]:
+        try:
+            yield from rows_of(metric.table, metric.field, lake, metric.where) if metric.table else ()
+        except UnreadableTable as error:
+            unreadable[name] = str(error)
+
+    def unread() -> Iterator[pa.RecordBatch]:
+        yield pa.RecordBatch.from_arrays([[*unreadable], [*unreadable.values()]], schema=_UNREAD)
+
+    connection.execute("USE source")
+    for name, metric in {relation(metric): metric for metric in metrics}.items():
+        rows = connection.from_arrow(Lazy(ROWS, partial(read, name, metric)))
+        if metric.table and metric.table.traces_of:
+            rows.create_view(f"{name.removeprefix('source.')}_by_trace")
+            connection.execute(_TRACED.format(name=name, flag_key=literal(metric.table.traces_of)))
+        else:
+            rows.create_view(name.removeprefix("source."))
+    connection.from_arrow(Lazy(_UNREAD, unread)).create_view("unread")
+    connection.execute("USE memory.main")
+
+
+def read_tables(connection: duckdb.DuckDBPyConnection, metrics: Iterable[Metric]) -> dict[str, str]:
+    """Read the tables of these metrics, once for all later queries; return why some cannot be read, by metric."""
+    names = {metric.name: relation(metric) for metric in metrics if metric.table}
+    for name in dict.fromkeys(names.values()):
+        connection.execute(f"CREATE TABLE IF NOT EXISTS {name}_read AS FROM {name}")
+        connection.execute(f"CREATE OR REPLACE VIEW {name} AS FROM {name}_read")
+    found = dict(connection.sql("FROM source.unread").fetchall())
+    return {metric: found[name] for metric, name in names.items() if name in found}
+
+
+def problems(connection: duckdb.DuckDBPyConnection) -> list[str]:
+    """Return why tables could not be read that queries of this connection needed."""
+    return [problem for (problem,) in connection.sql("SELECT DISTINCT problem FROM source.unread").fetchall()]
