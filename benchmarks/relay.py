@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.stream import EXAMPLE, SHAPES, Stream
 from benchmarks.testbed import ROOT, Testbed, Usage, start_testbed
-from pipeline.write.producer import RELIABLE
+from pipeline.runtime.kafka.producer import RELIABLE
 
 SOURCE: Final = (ROOT / "examples" / "sources" / "segment.yaml").read_text(encoding="utf-8")
 PROGRAMS: Final = ("evidence relay", "plain consumer with pydantic", "the same, validating only")

@@ -16,7 +16,7 @@ from contracts.columns import Kind
 from contracts.flags import read_contracts
 from contracts.placement import murmur2_partition
 from pipeline.decode.decoder import Decoder
-from pipeline.read.fetch import PART_RECORDS
+from pipeline.runtime.kafka.fetch import PART_RECORDS
 from tests.pipeline.decode.envelope_forms import record_of
 
 COUNT: Final = PART_RECORDS

@@ -18,7 +18,7 @@ from benchmarks.watched import BLOCKED, readings
 from contracts.columns import KINDS
 from operations.demo.publish import publish
 from operations.demo.traffic import Message
-from pipeline.settings import PREFIX
+from pipeline.runtime.settings import PREFIX
 from tests.brokers import ApacheKafka, kafka_jars
 from tests.commands import run
 

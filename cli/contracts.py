@@ -21,7 +21,7 @@ from contracts.source_files import Texts, check_sources, is_source_file
 from contracts.text import safe
 from contracts.yaml_lines import read_yaml
 from pipeline.flag_directory import contracts_at, texts_at
-from pipeline.settings import Settings, load
+from pipeline.runtime.settings import Settings, load
 from signals.signal import Signal
 
 contracts_app = typer.Typer(
@@ -172,7 +172,7 @@ def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]
 
 def missing_source_topics(settings: Settings, sources: Texts) -> Iterator[RuleFinding]:
     """Yield the topics of source files that do not exist; raises KafkaError where the brokers do not answer."""
-    from pipeline.read.topics import await_brokers, offsets_of  # noqa: PLC0415 - loads the Kafka client
+    from pipeline.runtime.kafka.topics import await_brokers, offsets_of  # noqa: PLC0415 - loads the Kafka client
 
     for file, source in check_sources(sources, settings.topics)[0].items():
         existing = offsets_of(await_brokers(settings.librdkafka()), source.topics)
@@ -221,7 +221,7 @@ def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFin
 
 def topic_findings(settings: Settings, contracts: Iterable[Contract]) -> Iterator[RuleFinding]:
     """Yield what is wrong with the topics; raises KafkaError where the brokers do not answer."""
-    from pipeline.read.topics import check_topics  # noqa: PLC0415 - loads the Kafka client
+    from pipeline.runtime.kafka.topics import check_topics  # noqa: PLC0415 - loads the Kafka client
 
     for problem in check_topics(settings, contracts):
         if problem.severity != "note":

@@ -12,9 +12,9 @@ from contracts.errors import SettingsError
 from operations.demo.demo import run_demo
 from operations.demo.publish import run_traffic
 from operations.demo.traffic import HarmName
-from pipeline.clock import Clock
 from pipeline.flag_directory import flag_files
-from pipeline.settings import load
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import load
 
 
 def demo(

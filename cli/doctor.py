@@ -8,7 +8,7 @@ from rich.console import Console
 
 from cli.console import Exit, JsonOption, say
 from operations.doctor.diagnosis import DEFAULT_RECORDS, diagnose
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 
 WIDTH: Final = 110  # characters in a line, fewer on a narrow terminal
 

@@ -14,8 +14,8 @@ from cli.console import Exit, JsonOption, say
 from contracts.durations import parse_duration
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
 from contracts.text import safe
-from pipeline.clock import Clock
-from pipeline.settings import load
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import load
 from sinks.exports import note_export
 from sinks.extras import remedy
 from sinks.storage import open_storage

@@ -20,10 +20,10 @@ from contracts.errors import KafkaError, SettingsError, UnreadableTable
 from contracts.text import safe
 from operations.erasure import Erasure
 from operations.forgetting import Copies, await_workers, copies_outside, source_topics
-from pipeline.clock import Clock
-from pipeline.read.topic_checks import Topic
-from pipeline.read.topics import describe_topics
-from pipeline.settings import load
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_checks import Topic
+from pipeline.runtime.kafka.topics import describe_topics
+from pipeline.runtime.settings import load
 from unit_metrics.files.ids import read_ids
 
 _MOST_SHOWN: Final = 20  # of a list; --json has all

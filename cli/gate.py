@@ -17,7 +17,7 @@ from contracts.flags import Contract
 from operations.gate.answers import Columns
 from operations.gate.evaluation import read_evaluation
 from pipeline.flag_directory import contracts_at, flag_files
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 from readout.gate.results import judge, record_result
 from readout.result import GateResult
 from readout.terminal import rendered_gate

@@ -15,7 +15,7 @@ from contracts.text import safe
 from operations.importing.choices import Answer, Choices, ColumnRole, MetricChoice, Question, combine, parse_condition
 from operations.importing.job import Dialogue, Import, ImportRequest, ImportResult
 from operations.memory import without_collector
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 from unit_metrics.files.cells import DateOrder
 
 _SHOWN: Final = 20

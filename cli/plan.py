@@ -15,7 +15,7 @@ from contracts.figures import amount, in_unit
 from contracts.flags import Contract, load_contract
 from contracts.margins import Margin
 from pipeline.flag_directory import contracts_at
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -12,7 +12,7 @@ import typer
 from cli.console import JsonOption, say, write
 from cli.progress import slow_progress
 from contracts.errors import SettingsError
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:
     from readout.observed import Observed
@@ -59,7 +59,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 
 def _read_lake(flag: str, experiment: str | None) -> "Observed":
     from operations.local_flag import local_flag_file  # noqa: PLC0415
-    from pipeline.allocator import hold_memory  # noqa: PLC0415
+    from pipeline.runtime.allocator import hold_memory  # noqa: PLC0415
     from readout.lake import observe  # noqa: PLC0415
 
     hold_memory()

@@ -22,9 +22,9 @@ from operations.relay.relay import Relay
 from operations.relay.retry import Retry, retire
 from operations.relay.sources import Source
 from operations.relay.trial import Trial, try_sources
-from pipeline.clock import Clock
-from pipeline.settings import Settings, load
-from pipeline.telemetry.logs import configure
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.logs import configure
+from pipeline.runtime.settings import Settings, load
 
 _STOP_S: Final = 20
 

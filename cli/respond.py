@@ -21,10 +21,10 @@ from operations.respond.readout_process import ReadoutProcess
 from operations.respond.responder import TITLES, Policy, Responder, Update
 from operations.respond.rollback import FlagService
 from operations.respond.services import ServiceName, flag_service
-from pipeline.clock import Clock
-from pipeline.read.topic_reader import KafkaReader
-from pipeline.settings import load
-from pipeline.telemetry.logs import configure
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader
+from pipeline.runtime.logs import configure
+from pipeline.runtime.settings import load
 from pipeline.telemetry.monitor import Monitor
 
 

@@ -8,8 +8,8 @@ import typer
 
 from contracts.errors import SettingsError
 from operations.serve import server
-from pipeline.settings import load
-from pipeline.telemetry.logs import configure
+from pipeline.runtime.logs import configure
+from pipeline.runtime.settings import load
 
 
 def serve(

@@ -21,8 +21,8 @@ from contracts.figures import duration
 from contracts.text import safe, shortened
 from contracts.times import format_time
 from operations.status import Status, look
-from pipeline.clock import Clock
-from pipeline.settings import Settings, load
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings, load
 from signals.rule_progress import Rules
 
 _MOST_HARM: Final = 3

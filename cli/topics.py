@@ -16,8 +16,8 @@ from operations.topics.adoption import Plan
 from operations.topics.checks import find_problems
 from operations.topics.cluster import fit_dead_letter_topics, open_adoption, unfit_dead_letter_topics
 from pipeline.flags_in_use import known_flags
-from pipeline.read import topics as cluster
-from pipeline.settings import Settings, load
+from pipeline.runtime.kafka import topics as cluster
+from pipeline.runtime.settings import Settings, load
 from sinks.committing.manifest import Gap
 from sinks.storage import open_storage
 

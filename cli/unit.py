@@ -16,7 +16,7 @@ from rich.text import Text
 from cli.console import JsonOption, print_table, say, typed
 from cli.progress import slow_progress
 from contracts.text import safe
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 from readout.format import address_of, label
 from readout.unit.result import PathOfUnit, UnderFlag
 from readout.unit.words import headline, metric_value, numbers, timeline

@@ -10,8 +10,8 @@ from cli.console import Exit, JsonOption, say, shown_progress
 from contracts.errors import SettingsError
 from operations.audit.audit import audit
 from operations.audit.topics import Topics
-from pipeline.read.topic_reader import KafkaReader
-from pipeline.settings import Settings, load
+from pipeline.runtime.kafka.topic_reader import KafkaReader
+from pipeline.runtime.settings import Settings, load
 from sinks.storage import open_storage
 
 _START: Final = re.compile(r"(.+):(\d+):(\d+)", re.ASCII)

@@ -7,9 +7,9 @@ import typer
 
 from cli.console import shown_progress
 from contracts.errors import SettingsError
-from pipeline.allocator import hold_memory
-from pipeline.settings import load
-from pipeline.telemetry.logs import configure
+from pipeline.runtime.allocator import hold_memory
+from pipeline.runtime.logs import configure
+from pipeline.runtime.settings import load
 from pipeline.worker import Worker
 
 

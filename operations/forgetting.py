@@ -15,11 +15,11 @@ from contracts.records import TopicOffsets
 from contracts.source_files import check_sources
 from operations.relay.sources import source_texts
 from operations.status import partition_states
-from pipeline.clock import Clock
-from pipeline.read.relay_progress import read_relay_progress
-from pipeline.read.topic_checks import Topic
-from pipeline.read.topics import await_brokers, topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.relay_progress import read_relay_progress
+from pipeline.runtime.kafka.topic_checks import Topic
+from pipeline.runtime.kafka.topics import await_brokers, topic_offsets
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.exports import exported_to

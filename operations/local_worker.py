@@ -9,16 +9,16 @@ from uuid import uuid4
 from contracts.columns import KINDS, Kind
 from contracts.flags import ContractBook
 from contracts.records import Record, TopicOffsets
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.partition import Partition, PartitionOptions
 from pipeline.read.continuity import beginning
-from pipeline.read.fetch import FetchPart
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.fetch import FetchPart
+from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.runtime.settings import Settings
 from pipeline.suppression import Suppression
 from pipeline.write.checkpoint import Checkpointer, Closes, first_manifest
 from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.archives import ranges, ranges_by_log
 from sinks.committing.contract_store import ContractStore

@@ -16,14 +16,14 @@ from contracts.text import safe
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
-from pipeline.read.relay_progress import (
+from pipeline.runtime.kafka.relay_progress import (
     SourceProgress,
     check_sources_visible,
     count_relay_dead_letters,
     read_relay_progress,
 )
-from pipeline.read.topics import await_brokers, offsets_of
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore

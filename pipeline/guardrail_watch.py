@@ -16,11 +16,11 @@ from contracts.durations import MINUTE
 from contracts.errors import KafkaError
 from contracts.flags import ContractBook
 from contracts.times import record_time
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.lane import Lane
-from pipeline.read.topic_reader import Tail, TopicReader
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import Tail, TopicReader
+from pipeline.runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

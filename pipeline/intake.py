@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from contracts.times import record_time
-from pipeline.clock import Clock
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
-from pipeline.read.fetch import Fetch
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.fetch import Fetch
 from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import BufferLimits
 

@@ -18,7 +18,6 @@ from faust.types import TP
 from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.partition import Partition, PartitionOptions
 from pipeline.read.continuity import (
@@ -29,12 +28,13 @@ from pipeline.read.continuity import (
     lost_offsets,
     partition_count,
 )
-from pipeline.read.relay_progress import RelayProgress
-from pipeline.read.topics import topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.runtime.kafka.relay_progress import RelayProgress
+from pipeline.runtime.kafka.topics import topic_offsets
+from pipeline.runtime.settings import Settings
 from pipeline.suppression import Suppression
 from pipeline.write.checkpoint import first_manifest
-from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.archives import ranges, ranges_by_log
 from sinks.committing.lineage import lineages

@@ -22,11 +22,11 @@ from contracts.times import LATEST, format_time, record_time
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import names_in
 from pipeline.join.watermark import JointWatermark
-from pipeline.read.fetch import FetchPart
-from pipeline.read.relay_progress import RelayLimit
+from pipeline.runtime.kafka.fetch import FetchPart
+from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.runtime.kafka.relay_progress import RelayLimit
 from pipeline.suppression import Suppression
 from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import RefusedRecord, Unsaved
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import UNIT_HASH

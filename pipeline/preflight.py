@@ -8,8 +8,8 @@ from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, Setti
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from pipeline.read.continuity import check_continuity, check_group, lost_offsets, partition_count
-from pipeline.read.topics import out_of_range
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topics import out_of_range
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage, way_out

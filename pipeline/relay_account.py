@@ -8,11 +8,11 @@ import msgspec
 
 from contracts.durations import HOUR
 from contracts.errors import EvidenceError
-from pipeline.read.group_offsets import committed_offsets
-from pipeline.read.ranges import read_ranges
-from pipeline.read.relay_progress import relay_dead_letter_topic, retry_group
-from pipeline.read.topics import await_brokers, offsets_of
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.group_offsets import committed_offsets
+from pipeline.runtime.kafka.ranges import read_ranges
+from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic, retry_group
+from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses, write_relay_losses
 from sinks.storage import Storage
 

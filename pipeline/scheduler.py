@@ -19,10 +19,10 @@ from contracts.durations import HOUR
 from contracts.errors import Fenced, StorageUnavailable
 from contracts.times import format_time
 from pipeline.backlog import Backlog
-from pipeline.clock import Clock
 from pipeline.maintenance import tolerated
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
 from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
 from pipeline.write.checkpoint import Checkpointer, Closes

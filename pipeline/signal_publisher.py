@@ -19,10 +19,10 @@ import pyarrow as pa
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from pipeline.clock import Clock
 from pipeline.lane import Lane
-from pipeline.settings import Settings
-from pipeline.write.producer import OutgoingRecord, deliver
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
+from pipeline.runtime.settings import Settings
 from signals.rules.severe_issue import severe_issues
 from signals.signal import Scope, Signal
 from signals.store import SignalStore

@@ -12,10 +12,10 @@ from typing import Final
 from contracts.durations import DAY, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from pipeline.clock import Clock
 from pipeline.lane import Lane
-from pipeline.read.topics import topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topics import topic_offsets
+from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import WindowEvaluator

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import KafkaUnavailable
-from pipeline.read.topics import await_brokers
+from pipeline.runtime.kafka.topics import await_brokers
 from tests.certificates import Certificates, make_certificates
 
 __all__ = ["PASSWORD", "USERNAME", "ApacheKafka", "BrokerMissing", "kafka_jars", "shared_broker"]

@@ -11,7 +11,7 @@ from typing import Final
 from pydantic import SecretStr
 
 from contracts.durations import parse_duration
-from pipeline.settings import PREFIX, Settings, describe
+from pipeline.runtime.settings import PREFIX, Settings, describe
 
 __all__ = ["PYTHONPATH", "environment", "run", "running"]
 

@@ -15,7 +15,7 @@ import pytest
 
 from contracts.errors import KafkaUnavailable
 from operations.demo.broker import embedded_broker
-from pipeline.settings import PREFIX, Settings
+from pipeline.runtime.settings import PREFIX, Settings
 from tests.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
 from tests.object_stores import CREDENTIALS, moto_server, new_lake
 

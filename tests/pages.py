@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pipeline.settings import PREFIX
+from pipeline.runtime.settings import PREFIX
 from tests.commands import EVIDENCE, PYTHONPATH
 
 __all__ = ["README", "ROOT", "Exchange", "Terminal", "assert_shown", "blocks", "docs", "exchanges", "rehearse"]

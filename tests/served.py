@@ -11,7 +11,7 @@ from threading import Event
 from typing import NamedTuple
 
 from operations.serve.server import serving
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.waiting import until
 
 

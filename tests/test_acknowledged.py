@@ -15,7 +15,7 @@ from evidence_client import KafkaPublisher
 from evidence_client.events import Message as ClientMessage
 from operations.demo.publish import publish
 from operations.demo.traffic import Message
-from pipeline.write.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
 from tests.mock_brokers import mock_brokers
 
 TOPIC: Final = "exposures"

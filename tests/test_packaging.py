@@ -16,7 +16,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from operations.relay.metrics import PORT
-from pipeline.settings import PREFIX, describe
+from pipeline.runtime.settings import PREFIX, describe
 from tests.installed import built_wheel
 
 LOCKS = {

@@ -15,7 +15,7 @@ from contracts.flags import ContractBook, load_contract
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
 from pipeline.decode.decoder import Decoder
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.client.topics import Topics
 from tests.contracts.records import a_record
 from tests.pages import README, ROOT, Terminal, blocks, docs, exchanges, rehearse

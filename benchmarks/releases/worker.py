@@ -11,7 +11,7 @@ from contracts.durations import DAY
 from contracts.flags import Contract, ContractBook
 from contracts.records import Record
 from operations import local_worker
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 

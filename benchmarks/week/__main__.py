@@ -20,9 +20,9 @@ import pyarrow as pa
 
 from benchmarks.week.plan import FLAGS, START, Flag, Harm, flag_file, traffic
 from contracts.durations import HOUR
-from pipeline.clock import Clock
 from pipeline.flags_in_use import FlagsInUse
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import WindowEvaluator

@@ -20,11 +20,11 @@ from operations.dead_letters.corrections import Correction
 from operations.dead_letters.reading import Filter, former_topics, parse_moment, read_letters
 from operations.dead_letters.replay import ReplayLedger, find_replayed
 from operations.dead_letters.session import OldValues, Replay
-from pipeline.clock import Clock
 from pipeline.flags_in_use import known_flags
-from pipeline.read.topic_reader import KafkaReader, TopicReader
-from pipeline.read.topics import offsets_since
-from pipeline.settings import Settings, load
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicReader
+from pipeline.runtime.kafka.topics import offsets_since
+from pipeline.runtime.settings import Settings, load
 from sinks.storage import open_storage
 
 dlq_app = typer.Typer(

@@ -15,7 +15,7 @@ from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
 from contracts.text import safe
 from contracts.times import format_time
-from pipeline.settings import Settings, load
+from pipeline.runtime.settings import Settings, load
 from unit_metrics.query.failures import explained
 from unit_metrics.query.read_only import check_read_only, lock
 from unit_metrics.query.retries import Retries

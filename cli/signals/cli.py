@@ -16,7 +16,7 @@ from contracts.flags import Contract
 from contracts.text import safe
 from operations.dead_letters.reading import parse_moment
 from pipeline.flag_directory import flag_files
-from pipeline.settings import load
+from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history
 from signals.explanation import explanation

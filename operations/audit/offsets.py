@@ -13,7 +13,7 @@ from contracts.records import Record
 from operations.audit.report import Report
 from operations.audit.rows import AuditedEvent
 from operations.audit.scratch import Scratch
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest
 from sinks.formats.tables import TABLES, UNIT_EVENTS
 

@@ -22,7 +22,7 @@ from operations.audit.offsets import ReroutedRecords
 from operations.audit.report import CHECKS_OF_TOPICS, Report
 from operations.audit.scratch import Scratch
 from pipeline.decode.decoder import Decoder
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Log, Manifest, TopicState
 
 _ANY_SIZE: Final = 2**62  # bytes; what is too large or too early depends on the worker's settings and clock

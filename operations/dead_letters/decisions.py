@@ -27,7 +27,7 @@ from contracts.times import LATEST, format_time
 from operations.dead_letters.corrections import UNCHANGED, Correction
 from operations.dead_letters.reading import letter_kinds
 from pipeline.decode.decoder import Decoder
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.suppression import Suppression
 from sinks.committing.lineage import newest_manifests, read_lake
 from sinks.formats.arrays import times

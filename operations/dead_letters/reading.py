@@ -10,8 +10,8 @@ from contracts.dead_letters import DLQ_SUFFIX, REASONS, DeadLetter
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.times import parse_time
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 

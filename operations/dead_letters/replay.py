@@ -19,8 +19,8 @@ from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
 from contracts.errors import DamagedFile, EvidenceError
 from contracts.text import safe, shortened
 from operations.dead_letters.decisions import DONE, MEANINGS, Code, ReplayDecision, replay_headers
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
-from pipeline.write.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.storage import Storage
 
 Ends = Mapping[str, Mapping[int, int]]

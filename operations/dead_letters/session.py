@@ -15,10 +15,10 @@ from operations.dead_letters.corrections import Correction
 from operations.dead_letters.decisions import ReplayDecision, ReplayJudge
 from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.replay import ReplayLedger, Summary, find_replayed, publish_again
-from pipeline.clock import Clock
-from pipeline.read.topic_reader import TopicReader
-from pipeline.settings import Settings
-from pipeline.write.producer import Outbox
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.producer import Outbox
+from pipeline.runtime.kafka.topic_reader import TopicReader
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Log
 from sinks.maintenance.forgetting import Forgetter

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import KafkaUnavailable
-from pipeline.read.topics import await_brokers
+from pipeline.runtime.kafka.topics import await_brokers
 from sinks.extras import remedy
 
 _START_S: Final = 20.0  # it takes 0.1 s; the rest is for a loaded machine

@@ -30,8 +30,8 @@ from operations.demo.planted import Planted, Traffic, generate
 from operations.demo.publish import publish
 from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
 from operations.demo.traffic import RESOLVED, Message
-from pipeline.read import topics
-from pipeline.settings import PREFIX, Settings
+from pipeline.runtime.kafka import topics
+from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.sql_text import quoted
 from sinks.storage import LocalStorage

@@ -14,10 +14,10 @@ from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable
 from contracts.flags import Contract
 from operations.demo.traffic import HarmName, Live, Message, PlantedHarm
-from pipeline.clock import Clock
-from pipeline.read.topics import topic_offsets
-from pipeline.settings import Settings
-from pipeline.write.producer import RELIABLE
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.kafka.topics import topic_offsets
+from pipeline.runtime.settings import Settings
 
 _ACK_TIMEOUT_S: Final = 30
 """How long a message may wait for its acknowledgement."""

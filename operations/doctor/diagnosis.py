@@ -17,11 +17,11 @@ from operations.doctor.sample import Extent, FlagSample, TopicsSample, take_samp
 from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
 from operations.memory import without_collector
-from pipeline.clock import Clock
 from pipeline.flags_in_use import known_flags
-from pipeline.read.topic_reader import KafkaReader
-from pipeline.read.topics import offsets_since
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader
+from pipeline.runtime.kafka.topics import offsets_since
+from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
 
 DEFAULT_RECORDS: Final = 2_000

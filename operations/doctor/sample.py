@@ -22,8 +22,8 @@ from contracts.wire_forms import OddField
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import fields_in, names_in
 from pipeline.join.preview import preview
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
+from pipeline.runtime.settings import Settings
 from unit_metrics.query.duplicates import find_duplicates
 
 MOST_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory

@@ -17,11 +17,11 @@ from operations.demo.publish import publish
 from operations.demo.traffic import Message
 from operations.importing.spool import Overlap, Spool
 from operations.local_worker import NO_TOPIC, LocalWorker
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.flags_in_use import FlagsInUse
-from pipeline.read.topics import create_topics, describe_topics
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topics import create_topics, describe_topics
+from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import LAKE_FILE, newest_manifests
 from sinks.storage import open_storage
@@ -29,7 +29,7 @@ from unit_metrics.files.delimited import BadRow, Reject
 from unit_metrics.views import connect
 
 if TYPE_CHECKING:
-    from pipeline.write.producer import OutgoingRecord
+    from pipeline.runtime.kafka.producer import OutgoingRecord
 
 Batches = Iterable[tuple[Kind, pa.RecordBatch]]
 """Events of one kind each, with the columns file, line, unit_id and value."""

@@ -26,7 +26,7 @@ from operations.importing.plan import Plan, plan_for_flag, plan_new_flag
 from operations.importing.spool import Overlap, SkippedRow, Spool
 from operations.importing.starter import has_guesses, is_unedited, save, write_starter
 from pipeline.flag_directory import contracts_at
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
 from sinks.storage import open_storage

@@ -15,9 +15,9 @@ from confluent_kafka import Message
 from contracts.columns import KINDS, Kind
 from contracts.mapping import MappedEvent
 from contracts.versions import DELETED, SEQUENCE, VERSION
-from pipeline.read.ranges import read_ranges
-from pipeline.read.topics import offsets_since, topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.ranges import read_ranges
+from pipeline.runtime.kafka.topics import offsets_since, topic_offsets
+from pipeline.runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from contracts.records import unframed
 from contracts.source_files import Format
 from operations.relay.connect import with_logical_types
 from operations.relay.framing import Unreadable, framed, refuse_other_framings, split_frame
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.extras import remedy
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 from operations.relay.relay import Relay
-from pipeline.clock import Clock
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
 from pipeline.telemetry.metrics import Definition
 from pipeline.telemetry.monitor import Monitor, Sample
 

@@ -17,11 +17,11 @@ from contracts.mapping import Mapped, MappedEvent, mark_unreadable
 from contracts.text import safe
 from operations.relay.corrections import SOURCE_HEADER, Corrections
 from operations.relay.sources import Source, record_id
-from pipeline.read.ranges import CLIENT_LOG
-from pipeline.read.relay_progress import relay_dead_letter_topic
-from pipeline.read.topics import TIMEOUT_S, offsets_of
-from pipeline.settings import Settings
-from pipeline.write.producer import POLL_S, RELIABLE
+from pipeline.runtime.kafka.producer import POLL_S, RELIABLE
+from pipeline.runtime.kafka.ranges import CLIENT_LOG
+from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
+from pipeline.runtime.kafka.topics import TIMEOUT_S, offsets_of
+from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)

@@ -21,7 +21,7 @@ from contracts.source_files import Format
 from operations.relay.avro import avro_reader
 from operations.relay.framing import Part, Unreadable, split_frame
 from operations.relay.protobuf import protobuf_reader
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 
 RETRY_S: Final = 2.0
 """Between requests to a registry that fails."""

@@ -26,12 +26,12 @@ from contracts.versions import DELETED
 from operations.relay.formats import Formats
 from operations.relay.publisher import Publisher, Tally
 from operations.relay.sources import load_sources, no_sources, source_texts
-from pipeline.clock import Clock
-from pipeline.read.group_offsets import committed_offsets
-from pipeline.read.ranges import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
-from pipeline.read.relay_progress import RelayMark, read_mark, relay_group
-from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.group_offsets import committed_offsets
+from pipeline.runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, Place, new_consumer
+from pipeline.runtime.kafka.relay_progress import RelayMark, read_mark, relay_group
+from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
+from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)

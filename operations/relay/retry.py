@@ -17,12 +17,12 @@ from operations.relay.corrections import Corrections
 from operations.relay.formats import Formats
 from operations.relay.publisher import Publisher
 from operations.relay.sources import load_sources, no_sources, source_texts
-from pipeline.clock import Clock
-from pipeline.read.ranges import Place, new_consumer, read_ranges
-from pipeline.read.relay_progress import relay_dead_letter_topic, relay_group, retry_group
-from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
 from pipeline.relay_account import read_letters, waiting_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.ranges import Place, new_consumer, read_ranges
+from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group, retry_group
+from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
+from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)

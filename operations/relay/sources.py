@@ -12,7 +12,7 @@ from contracts.source_files import SourceFile, Texts, check_sources
 from operations.relay.formats import Formats, printable
 from operations.relay.framing import Unreadable
 from pipeline.flag_directory import texts_at
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 
 _NOTHING: Final = Mapped([], None)
 _LONGEST_TOPIC: Final = 180  # characters of it in an event ID, which may have 256

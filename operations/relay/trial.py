@@ -25,12 +25,12 @@ from operations.relay.formats import Formats
 from operations.relay.framing import Unreadable
 from operations.relay.publisher import encode_event
 from operations.relay.sources import Source, load_sources, no_sources, source_texts, with_envelope
-from pipeline.clock import Clock
 from pipeline.decode.judge import RecordJudge
 from pipeline.flag_directory import flag_files
-from pipeline.read.ranges import read_ranges
-from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.ranges import read_ranges
+from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
+from pipeline.runtime.settings import Settings
 from readout.observing.relay import concerns
 
 _MOST_PATHS: Final = 300

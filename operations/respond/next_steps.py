@@ -18,7 +18,7 @@ from contracts.figures import amount
 from operations.freshness import InputsReader, ReadoutInputs
 from operations.respond.notifications import Notification, Notifier
 from pipeline.flags_in_use import read_released
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.snapshot import active_flags
 from sinks.storage import open_storage

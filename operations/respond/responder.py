@@ -32,8 +32,8 @@ from operations.respond.rollback import (
 from operations.respond.topics import Heartbeats, RecentExposures, read_signals
 from pipeline.decode.decoder import Decoder
 from pipeline.flags_in_use import Released, read_released
-from pipeline.read.topic_reader import Tail, TopicReader
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topic_reader import Tail, TopicReader
+from pipeline.runtime.settings import Settings
 from signals.signal import Signal
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import open_storage

@@ -14,7 +14,7 @@ from contracts.records import Record
 from contracts.times import record_time
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import names_in
-from pipeline.read.topic_reader import Tail, TopicReader
+from pipeline.runtime.kafka.topic_reader import Tail, TopicReader
 from signals.signal import Signal
 
 log = logging.getLogger(__name__)

@@ -10,8 +10,8 @@ import msgspec
 
 from contracts.errors import DamagedFile
 from operations.freshness import InputsReader, ReadoutInputs
-from pipeline.clock import Clock
 from pipeline.flags_in_use import read_released
+from pipeline.runtime.clock import Clock
 from readout.lake import observe
 from readout.readout import readout
 from readout.web.dead_letters import count_dead_letters

@@ -16,7 +16,7 @@ from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.cache import Cached
 from operations.serve.content import RenderedReadout
 from operations.serve.site import FRESH_S, Site
-from pipeline.clock import Clock
+from pipeline.runtime.clock import Clock
 from readout.web.dead_letters import count_refused_by_flag, dead_letters_page
 from readout.web.manual import manual_page, manual_pages
 from readout.web.overview import FlagRow, by_urgency, overview_page

@@ -19,8 +19,8 @@ from aiohttp.typedefs import Handler, Middleware
 from contracts.errors import SettingsError
 from operations.serve.routes import Routes, health
 from operations.serve.site import Site
-from pipeline.settings import Settings
-from pipeline.telemetry.http_server import HttpServer
+from pipeline.runtime.http_server import HttpServer
+from pipeline.runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

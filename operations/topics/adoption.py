@@ -16,7 +16,7 @@ from operations.topics.mirrors import Mirrored, MirrorSearch
 from pipeline.decode.decoder import Decoder
 from pipeline.owned_partitions import VERSION
 from pipeline.read.continuity import beginning, partition_count
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.archives import ranges, ranges_by_log
 from sinks.committing.commit import fencing
 from sinks.committing.lineage import lineages, newest_manifests, read_lake

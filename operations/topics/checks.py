@@ -7,9 +7,9 @@ from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from pipeline.preflight import known_start_problems
 from pipeline.read.continuity import committed_topics
-from pipeline.read.topic_checks import TopicProblem
-from pipeline.read.topics import assigned_topics, await_brokers, check_topics, offsets_of
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topic_checks import TopicProblem
+from pipeline.runtime.kafka.topics import assigned_topics, await_brokers, check_topics, offsets_of
+from pipeline.runtime.settings import Settings
 from sinks.storage import Storage
 
 

@@ -6,14 +6,14 @@ from uuid import uuid4
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.topics.adoption import Adoption
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import truncated_partitions
 from pipeline.read.continuity import check_group, partition_count
-from pipeline.read.topic_reader import KafkaReader
-from pipeline.read.topics import create_topics, describe_topics, extend_dead_letter_topics, topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader
+from pipeline.runtime.kafka.topics import create_topics, describe_topics, extend_dead_letter_topics, topic_offsets
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests, read_lake
 from sinks.storage import open_storage
 

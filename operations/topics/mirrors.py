@@ -20,7 +20,7 @@ from contracts.times import LATEST, record_time
 from operations.audit.scratch import Scratch
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import names_in
-from pipeline.read.topic_reader import OffsetSpan, TopicReader
+from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.suppression import Suppression
 from sinks.committing.archives import table_files
 from sinks.committing.commit import fencing

@@ -20,11 +20,11 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT, TIMESTAMP, utf8
 from contracts.records import unframed
-from pipeline.allocator import releasing_memory
 from pipeline.join.facts import OF_EVENTS, OF_OPENERS, Facts, kept_attributes
 from pipeline.join.fates import FATES, JOINED, LATE, NO_EXPOSURE, UNDECIDED, Events, Fates, decide, read_events
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
 from pipeline.join.parts import Part, free_memory, parts
+from pipeline.runtime.allocator import releasing_memory
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Booleans, Coded, table_of, times
 from sinks.formats.positions import ORIGIN, with_positions

@@ -30,10 +30,10 @@ from aiokafka.structs import OffsetAndMetadata, TopicPartition
 from faust.types import TP, ConsumerMessage, StreamT
 
 from pipeline.read.background_tasks import refusal
-from pipeline.read.connection import connection
 from pipeline.read.faust_driver import driver
-from pipeline.read.fetch import Fetch, fetch_whole_batches
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.connection import connection
+from pipeline.runtime.kafka.fetch import Fetch, fetch_whole_batches
+from pipeline.runtime.settings import Settings
 
 STREAM_BUFFER: Final = 16
 """Fetches that wait to be read, each up to 1 MiB. More would only take memory."""

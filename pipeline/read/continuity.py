@@ -9,8 +9,8 @@ from typing import Final
 
 from contracts.errors import OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
-from pipeline.read.group_offsets import committed_offsets, offsets_of_groups
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.group_offsets import committed_offsets, offsets_of_groups
+from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
 _WAY_OUT: Final = "continue this lake with: evidence topics adopt"

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.telemetry.metrics import CONTENT_TYPE, Definition
 from pipeline.telemetry.web import WebServer
 

@@ -9,8 +9,8 @@ from typing import Final
 
 from aiohttp import web
 
+from pipeline.runtime.http_server import HttpServer
 from pipeline.telemetry.health import WorkerState, why_not_ready
-from pipeline.telemetry.http_server import HttpServer
 from pipeline.telemetry.metrics import CONTENT_TYPE, Metrics
 
 log = logging.getLogger(__name__)

@@ -24,8 +24,8 @@ from typing import Final, Literal
 import pyarrow as pa
 
 from pipeline.join.close import MEMORY
+from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.producer import OutgoingRecord
 from pipeline.write.staging import Staging, Tolerated
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.archives import archived

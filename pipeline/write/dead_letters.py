@@ -9,7 +9,7 @@ from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER, DeadLetter, Refusa
 from contracts.records import CutValue, Record
 from contracts.times import record_time
 from pipeline.decode.judge import RecordNames
-from pipeline.write.producer import OutgoingRecord
+from pipeline.runtime.kafka.producer import OutgoingRecord
 from sinks.committing.manifest import Log
 
 _CLOSE_MESSAGES: Final = {

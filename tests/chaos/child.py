@@ -21,17 +21,17 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import pipeline.runtime.kafka.producer
 import pipeline.scheduler
 import pipeline.signaller
 import pipeline.worker
 import pipeline.write.checkpoint
-import pipeline.write.producer
 import sinks.storage.local
 from cli.main import command
-from pipeline.clock import Clock
 from pipeline.partition import Partition
 from pipeline.read.consumer import WholeFetchConsumer
-from pipeline.settings import load
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import load
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import Compactor
@@ -140,7 +140,7 @@ def _inject_faults() -> None:
         _jump(int(variables["CHAOS_CLOCK"]))
     if "CHAOS_HURRY" in variables:
         setattr(pipeline.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
-        setattr(pipeline.write.producer, "RETRY_S", RETRY_S)  # noqa: B010
+        setattr(pipeline.runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010
         setattr(pipeline.worker, "RECHECK_S", 1.0)  # noqa: B010
         setattr(pipeline.worker, "RELOAD_S", 1.0)  # noqa: B010
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from pipeline.settings import PREFIX
+from pipeline.runtime.settings import PREFIX
 from tests.chaos.points import Plan
 from tests.commands import PYTHONPATH, environment
 from tests.integration.deployment import Deployment, RunningWorker

@@ -20,7 +20,7 @@ from confluent_kafka import Producer
 from contracts.placement import murmur2_partition
 from contracts.times import format_time
 from operations.demo.traffic import Message
-from pipeline.write.producer import RELIABLE
+from pipeline.runtime.kafka.producer import RELIABLE
 from tests.integration.deployment import Deployment
 
 __all__ = ["FLAG", "SETTINGS", "WINDOW", "Expected", "Fact", "Load", "stories"]

@@ -6,7 +6,7 @@ import uuid
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from pipeline.write.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
 from tests.brokers import ApacheKafka
 from tests.waiting import until
 

@@ -8,7 +8,7 @@ import pytest
 from cli.former import COMMANDS, OPTIONS, SETTINGS
 from cli.main import load_command, main
 from contracts.errors import SettingsError
-from pipeline.settings import describe
+from pipeline.runtime.settings import describe
 
 
 def parsed(line: str) -> dict:

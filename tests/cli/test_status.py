@@ -23,7 +23,7 @@ from operations.status import (
     partition_states,
 )
 from pipeline.read.continuity import check_continuity
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from signals.rule_progress import RuleProgress
 from signals.store import SignalStore

@@ -17,7 +17,7 @@ from confluent_kafka import Message as Record
 
 from contracts.placement import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
 from tests.client.assignments import RAN, assigned
 from tests.client.topics import PARTITIONS, Topics

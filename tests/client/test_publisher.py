@@ -9,7 +9,7 @@ import pytest
 
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, MemoryPublisher, Message, Publisher
 from evidence_client.events import Kind
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.client.assignments import RAN, assigned
 from tests.client.topics import Topics
 from tests.waiting import until

@@ -16,7 +16,7 @@ from evidence_client import Assignment, Assignments, Evidence, Kind
 from evidence_client.growthbook import Views
 from evidence_client.openfeature import EvidenceProvider
 from pipeline.decode.decoder import Decoder
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.client.topics import Topics
 from tests.contracts.records import BOOK, a_record
 

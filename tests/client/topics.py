@@ -8,8 +8,8 @@ from confluent_kafka import Consumer, TopicPartition
 
 from contracts.columns import KINDS
 from evidence_client import KafkaPublisher, Kind
-from pipeline.read import topics
-from pipeline.settings import Settings
+from pipeline.runtime.kafka import topics
+from pipeline.runtime.settings import Settings
 from tests.contracts.records import CONTRACT
 
 __all__ = ["PARTITIONS", "Topics"]

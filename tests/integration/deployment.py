@@ -20,9 +20,9 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.flags import read_contracts
 from operations.demo.publish import publish
 from operations.demo.traffic import Message
-from pipeline.read import topics
-from pipeline.settings import Settings
-from pipeline.write.producer import RELIABLE
+from pipeline.runtime.kafka import topics
+from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.settings import Settings
 from signals.signal import Signal
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest

@@ -14,7 +14,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions
 
 from contracts.flags import ContractBook
 from operations.topics.checks import find_problems
-from pipeline.read.topics import out_of_range, topic_offsets
+from pipeline.runtime.kafka.topics import out_of_range, topic_offsets
 from sinks.storage import open_storage
 from tests.brokers import ApacheKafka
 from tests.commands import environment

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from cli.contracts import topic_findings
 from contracts.durations import parse_duration
 from contracts.flags import load_contract
-from pipeline.read.topics import create_topics
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topics import create_topics
+from pipeline.runtime.settings import Settings
 from tests.brokers import ApacheKafka
 from tests.contracts.records import EXAMPLE
 

@@ -14,8 +14,8 @@ from operations.respond.responder import Policy, Responder
 from operations.respond.rollback import Rollback, RollbackRefused
 from operations.respond.services import flag_service
 from operations.respond.services.api import Api
-from pipeline.clock import Clock
-from pipeline.read.topic_reader import KafkaReader
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader
 from tests.operations.respond import stand_ins
 from tests.pipeline.lab import FLAG
 from tests.signals.test_signal import SIGNAL

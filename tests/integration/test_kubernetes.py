@@ -16,7 +16,7 @@ from cloudcoil.resources import get_model
 
 from operations.demo.broker import free_port
 from operations.respond.metrics import PORT as RESPONDER_PORT
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
 from tests.brokers import ApacheKafka
 from tests.commands import environment, run, running

@@ -16,7 +16,7 @@ from typing import Final
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.demo.broker import free_port
 from operations.status import look
-from pipeline.read.topics import TIMEOUT_S, await_brokers, offsets_of
+from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from tests.brokers import ApacheKafka
 from tests.chaos.fleet import Member, fleet_of
 from tests.conftest import missing

@@ -16,8 +16,8 @@ from confluent_kafka.admin import (
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.times import format_time
-from pipeline.clock import Clock
-from pipeline.read.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
 from tests.brokers import USERNAME
 from tests.commands import environment, running
 from tests.integration.deployment import Deployment, exposure, guardrail, pair

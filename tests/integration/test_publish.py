@@ -17,8 +17,8 @@ from contracts.placement import murmur2_partition
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import Traffic, generate
 from operations.demo.publish import publish, run_traffic
-from pipeline.read import topics
-from pipeline.settings import Settings
+from pipeline.runtime.kafka import topics
+from pipeline.runtime.settings import Settings
 
 PARTITIONS: Final = 3
 WAIT_S: Final = 60.0

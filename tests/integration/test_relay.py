@@ -19,11 +19,11 @@ from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
 from operations.relay.relay import Relay
 from operations.relay.retry import Retry, retire
 from operations.status import look
-from pipeline.clock import Clock
-from pipeline.read.ranges import read_ranges
-from pipeline.read.relay_progress import count_relay_dead_letters, read_relay_progress, relay_dead_letter_topic
-from pipeline.read.topics import await_brokers, offsets_of
-from pipeline.write.producer import RELIABLE
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.producer import RELIABLE
+from pipeline.runtime.kafka.ranges import read_ranges
+from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, read_relay_progress, relay_dead_letter_topic
+from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from tests.brokers import reserved_port
 from tests.commands import environment, running
 from tests.integration.test_kubernetes import assert_valid

@@ -16,9 +16,9 @@ from operations.erasure import Erasure
 from operations.relay import relay as relay_module
 from operations.relay.retry import Retry
 from operations.relay.trial import try_sources
-from pipeline.clock import Clock
-from pipeline.read.topics import offsets_of
 from pipeline.relay_account import read_letters, waiting_offsets
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topics import offsets_of
 from readout.lake import observe
 from readout.readout import readout
 from readout.web.dead_letters import dead_letters_page

@@ -20,9 +20,9 @@ from confluent_kafka.admin import (
 )
 
 from contracts.errors import TlsFailure
-from pipeline.read.connection import tls_failure
-from pipeline.read.topics import await_brokers
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.connection import tls_failure
+from pipeline.runtime.kafka.topics import await_brokers
+from pipeline.runtime.settings import Settings
 from tests import unsecured_token
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
 from tests.certificates import KEY_PASSWORD, make_certificates

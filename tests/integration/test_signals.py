@@ -5,8 +5,8 @@ import time
 from collections.abc import Callable
 
 from contracts.flags import ContractBook
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
+from pipeline.runtime.clock import Clock
 from pipeline.signal_publisher import SignalPublisher
 from signals.store import SignalStore
 from sinks.storage import open_storage

@@ -16,7 +16,7 @@ from confluent_kafka import TopicPartition
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
 from operations.demo.planted import generate
-from pipeline.read.topics import await_brokers
+from pipeline.runtime.kafka.topics import await_brokers
 from tests.brokers import ApacheKafka
 from tests.integration.deployment import Deployment, exposure, outcome, pair
 

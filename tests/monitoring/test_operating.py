@@ -13,7 +13,7 @@ from cli.console import Exit
 from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
 from operations.respond.metrics import RESPONDER_METRICS
-from pipeline.settings import describe
+from pipeline.runtime.settings import describe
 from pipeline.telemetry.metrics import METRICS
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage

@@ -17,9 +17,9 @@ from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from operations.local_worker import LocalWorker
 from pipeline.join.close import MEMORY
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import Closes, first_manifest
-from pipeline.write.producer import OutgoingRecord
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState

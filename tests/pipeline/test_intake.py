@@ -7,12 +7,12 @@ import pytest
 
 from contracts.durations import HOUR
 from contracts.flags import ContractBook
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.intake import Intake
 from pipeline.owned_partitions import OwnedPartition, OwnedPartitions, TopicFetches
-from pipeline.read.fetch import Fetch
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.fetch import Fetch
+from pipeline.runtime.settings import Settings
 from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import BufferLimits
 from tests.pipeline.lab import FLAG, NOON, TOPICS, Lab, contract, outcome

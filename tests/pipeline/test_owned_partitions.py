@@ -9,11 +9,11 @@ from faust.types import TP
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from pipeline import owned_partitions
-from pipeline.clock import Clock
 from pipeline.decode.decoder import Decoder
 from pipeline.owned_partitions import OwnedPartitions
 from pipeline.partition import PartitionOptions
-from pipeline.settings import Settings
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
 from pipeline.write.dead_letters import DeadLetters
 from tests.memory_storage import MemoryStorage
 from tests.pipeline.lab import TOPICS

@@ -10,9 +10,9 @@ from contracts.placement import crc32_partition, murmur2_partition
 from contracts.records import Record
 from pipeline.decode.decoder import Decoder
 from pipeline.partition import Partition, PartitionOptions
-from pipeline.read.fetch import FetchPart
+from pipeline.runtime.kafka.fetch import FetchPart
+from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.dead_letters import DeadLetters
-from pipeline.write.producer import OutgoingRecord
 from tests.pipeline.lab import FLAG, HOUR, NOON, TOPICS, arrived, contract, exposure, new_partition, outcome
 
 PARTITIONS: Final = 4

@@ -5,7 +5,7 @@ from typing import Final
 import pytest
 
 from contracts.times import LATEST, record_time
-from pipeline.read.fetch import FetchPart
+from pipeline.runtime.kafka.fetch import FetchPart
 from tests.pipeline.lab import NOON, Lab, arrived, exposure, outcome
 
 MICROSECONDS: Final = NOON  # a wrong unit: milliseconds are expected

@@ -10,7 +10,7 @@ from contracts.errors import StorageUnavailable
 from contracts.flags import ContractBook, load_contract
 from pipeline.decode.decoder import Decoder
 from pipeline.guardrail_watch import STALLED, GuardrailWatch
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.signal import Signal
 from signals.store import SignalStore

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from contracts.flags import ContractBook, load_contract
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from pipeline.signaller import Signaller
 from signals.rule_progress import read_progress

@@ -20,7 +20,7 @@ from contracts.events import json_schema
 from contracts.schemas import flag_file_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.results.export import Destination, export_flag
-from pipeline.settings import describe
+from pipeline.runtime.settings import describe
 from pipeline.telemetry.metrics import METRICS
 from signals.backtest import backtest, read_history
 from signals.explanation import explanation

@@ -11,7 +11,7 @@ from typing import Any, Final
 import pyarrow.parquet as pq
 
 from operations.local_worker import LocalWorker
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import Compactor

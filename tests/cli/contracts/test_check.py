@@ -167,7 +167,7 @@ def test_files_are_checked_although_no_broker_answers(
     flags: Path, contracts: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (flags / "a.yaml").write_text(LATE)
-    monkeypatch.setattr("pipeline.read.topics.TIMEOUT_S", 0.1)
+    monkeypatch.setattr("pipeline.runtime.kafka.topics.TIMEOUT_S", 0.1)
     ended = contracts("check", "--kafka", "--as-of", "2026-06-20")
     assert ended.code == Exit.UNREACHABLE
     assert "error[decision-date]" in ended.out

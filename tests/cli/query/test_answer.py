@@ -12,7 +12,7 @@ import pytest
 import cli.query.cli
 from cli.query.cli import answer
 from contracts.errors import DamagedFile, EvidenceError
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.compaction import FEWEST
 from sinks.storage import LocalStorage

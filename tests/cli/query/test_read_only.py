@@ -9,7 +9,7 @@ import pytest
 
 from cli.query.cli import answer
 from contracts.errors import EvidenceError
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from unit_metrics.query.read_only import check_read_only

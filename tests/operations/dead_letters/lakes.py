@@ -6,7 +6,7 @@ from typing import cast
 from contracts.flags import ContractBook
 from operations.dead_letters.corrections import UNCHANGED, Correction
 from operations.dead_letters.decisions import ReplayJudge
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import TopicState

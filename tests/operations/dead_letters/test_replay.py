@@ -17,7 +17,7 @@ from contracts.records import Record
 from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.reading import Filter, read_letters
 from operations.dead_letters.replay import ReplayLedger, Summary, find_replayed, publish_again
-from pipeline.write.producer import OutgoingRecord
+from pipeline.runtime.kafka.producer import OutgoingRecord
 from tests.memory_reader import MemoryReader
 from tests.memory_storage import MemoryStorage
 from tests.operations.dead_letters.letters import letter, topics_with

@@ -13,7 +13,7 @@ from contracts.records import Record
 from contracts.text import safe
 from operations.doctor.diagnosis import diagnose, report_on
 from operations.doctor.findings import EXPLANATIONS, Diagnosis, Finding, Share
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.memory_reader import MemoryReader
 from tests.operations.doctor.traffic import examined, healthy, topics_of
 

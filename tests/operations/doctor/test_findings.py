@@ -13,7 +13,7 @@ from contracts.placement import crc32_partition, fnv1a_partition
 from contracts.records import Record
 from contracts.times import format_time, parse_time
 from operations.doctor.findings import EXPLANATIONS
-from pipeline.read.topic_reader import OffsetSpan
+from pipeline.runtime.kafka.topic_reader import OffsetSpan
 from tests.memory_reader import MemoryReader
 from tests.operations.doctor.traffic import (
     BEGIN,

@@ -17,7 +17,7 @@ from operations.demo.traffic import Bodies, encode
 from operations.doctor.diagnosis import report_on
 from operations.doctor.findings import Diagnosis
 from operations.doctor.sample import Extent, take_sample
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.contracts.records import EXAMPLE
 from tests.memory_reader import MemoryReader
 

@@ -9,7 +9,7 @@ from operations.importing.choices import Choices, MetricChoice
 from operations.importing.job import Dialogue, Import, ImportRequest
 from operations.importing.plan import plan_new_flag
 from pipeline.flag_directory import contracts_at
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from readout.lake import observe
 from readout.readout import readout
 from unit_metrics.files.listing import find_files

@@ -17,7 +17,7 @@ from operations.relay import registry
 from operations.relay.formats import Formats
 from operations.relay.publisher import encode_event
 from operations.relay.sources import Source
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from tests.certificates import KEY_PASSWORD, make_certificates
 from tests.operations.relay import records
 from tests.operations.relay.records import (

@@ -6,7 +6,7 @@ from contracts.durations import HOUR, MINUTE
 from operations.respond.next_steps import Computed, NextSteps
 from operations.respond.notifications import Notifier
 from operations.respond.readout_process import ReadoutProcess
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.operations.respond.doubles import webhook

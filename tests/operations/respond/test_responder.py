@@ -10,7 +10,7 @@ from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from operations.respond.notifications import Notifier
 from operations.respond.responder import Policy, Responder
 from operations.respond.services import flag_service
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from pipeline.telemetry.monitor import Monitor
 from tests.contracts.records import a_record
 from tests.memory_reader import MemoryReader

@@ -14,7 +14,7 @@ from evidence_client import Assignment, Evidence, MemoryPublisher
 from evidence_pipeline import open_lake
 from operations.forgetting import copies_outside
 from operations.results.export import Destination, export_flag
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake as begin_lake
 from sinks.storage import LocalStorage, open_storage

@@ -18,8 +18,8 @@ from pipeline.backlog import Backlog
 from pipeline.decode.decoder import Decoder
 from pipeline.join.watermark import END_TTL
 from pipeline.read.continuity import beginning, check_continuity
+from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.checkpoint import Closes, first_manifest
-from pipeline.write.producer import OutgoingRecord
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage

@@ -15,8 +15,8 @@ from faust.types import TP
 from pipeline.read import consumer
 from pipeline.read.consumer import END_NEWS_MS, make_app
 from pipeline.read.faust_driver import driver
-from pipeline.read.fetch import Fetch
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.fetch import Fetch
+from pipeline.runtime.settings import Settings
 from tests.pipeline.read.batches import batch_of, values
 
 HERE: Final = TP("exposures", 0)

@@ -11,7 +11,6 @@ from aiokafka.structs import OffsetAndMetadata, TopicPartition
 
 from contracts.errors import EvidenceError, KafkaUnavailable, OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
-from pipeline.read import topics
 from pipeline.read.continuity import (
     adopt_ids,
     beginning,
@@ -21,7 +20,8 @@ from pipeline.read.continuity import (
     lost_offsets,
     partition_count,
 )
-from pipeline.settings import Settings
+from pipeline.runtime.kafka import topics
+from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest
 from tests.brokers import ApacheKafka

@@ -1,6 +1,6 @@
 """How aiokafka connects to the brokers: TLS and SASL, as `Settings.librdkafka` has them for the other client.
 
-This module replaces a private name of aiokafka, and tests/pipeline/read/test_connection.py fails when an upgrade moves
+This module replaces a private name of aiokafka, and tests/pipeline/runtime/kafka/test_connection.py fails when an upgrade moves
 it: `aiokafka.client.MetadataRequest`.
 """
 
@@ -16,8 +16,8 @@ from aiokafka.errors import KafkaConnectionError
 from aiokafka.protocol.metadata import MetadataRequest
 
 from contracts.errors import KafkaUnavailable, SettingsError, TlsFailure
-from pipeline.settings import Settings
-from pipeline.tokens import Tokens
+from pipeline.runtime.settings import Settings
+from pipeline.runtime.tokens import Tokens
 
 _HANDSHAKE_TIMEOUT_S: Final = 3.0
 

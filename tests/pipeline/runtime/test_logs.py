@@ -9,8 +9,8 @@ import pytest
 from aiokafka.errors import KafkaConnectionError
 
 from contracts.durations import parse_duration
-from pipeline.settings import Settings
-from pipeline.telemetry.logs import configure
+from pipeline.runtime.logs import configure
+from pipeline.runtime.settings import Settings
 
 
 @pytest.fixture(autouse=True)

@@ -15,8 +15,8 @@ from aiokafka.coordinator.protocol import ConsumerProtocolMemberMetadata
 from aiokafka.protocol.commit import OffsetFetchRequest
 
 from contracts.errors import GroupNotPermitted, KafkaUnavailable
-from pipeline.read.connection import connection, tls_failure
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.connection import connection, tls_failure
+from pipeline.runtime.settings import Settings
 
 TIMEOUT_S: Final = 30.0
 """For each group. Its coordinator may have to load first, which takes seconds on a cluster that has just started."""

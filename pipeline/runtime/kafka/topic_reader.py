@@ -13,10 +13,10 @@ from aiokafka.structs import TopicPartition
 
 from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost, TopicsUnfit
 from contracts.records import Record
-from pipeline.read.connection import connection, tls_failure
-from pipeline.read.fetch import Fetch, fetch_whole_batches
-from pipeline.read.topics import await_brokers, offsets_of
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.connection import connection, tls_failure
+from pipeline.runtime.kafka.fetch import Fetch, fetch_whole_batches
+from pipeline.runtime.kafka.topics import await_brokers, offsets_of
+from pipeline.runtime.settings import Settings
 
 _TIMEOUT_S: Final = 60.0  # without a record or the end of a partition
 _WAIT_MS: Final = 200

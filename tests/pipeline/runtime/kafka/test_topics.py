@@ -10,9 +10,16 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TopicsUnfit
-from pipeline.read.topic_checks import ENVELOPE_BYTES
-from pipeline.read.topics import await_brokers, check_topics, create_topics, describe_topics, offsets_of, topic_offsets
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topic_checks import ENVELOPE_BYTES
+from pipeline.runtime.kafka.topics import (
+    await_brokers,
+    check_topics,
+    create_topics,
+    describe_topics,
+    offsets_of,
+    topic_offsets,
+)
+from pipeline.runtime.settings import Settings
 from tests.brokers import PASSWORD, USERNAME, ApacheKafka
 from tests.certificates import KEY_PASSWORD
 from tests.waiting import until

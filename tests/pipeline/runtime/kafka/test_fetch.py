@@ -16,8 +16,8 @@ from aiokafka.structs import TopicPartition
 
 from contracts.errors import TopicsUnfit
 from contracts.records import LONGEST_VALUE, CutValue, Record
-from pipeline.read import fetch
-from pipeline.read.fetch import MOST_BYTES, PART_BYTES, Fetch, FetchPart, new_scratch, unpack
+from pipeline.runtime.kafka import fetch
+from pipeline.runtime.kafka.fetch import MOST_BYTES, PART_BYTES, Fetch, FetchPart, new_scratch, unpack
 from tests.pipeline.lab import arrived
 from tests.pipeline.read.batches import CODECS, batch_of, marker, same, values
 

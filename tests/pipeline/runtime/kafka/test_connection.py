@@ -21,9 +21,9 @@ from confluent_kafka.admin import AdminClient
 from contracts.errors import KafkaUnavailable, SettingsError
 from evidence_client import KafkaPublisher, Message
 from evidence_client.msk import iam_tokens
-from pipeline.read.connection import TokenProvider, connection
-from pipeline.settings import Settings, load
-from pipeline.tokens import Token, Tokens
+from pipeline.runtime.kafka.connection import TokenProvider, connection
+from pipeline.runtime.settings import Settings, load
+from pipeline.runtime.tokens import Token, Tokens
 from tests.certificates import KEY_PASSWORD, make_certificates
 from tests.mock_brokers import mock_brokers
 from tests.object_stores import CREDENTIALS

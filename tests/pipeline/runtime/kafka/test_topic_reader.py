@@ -9,8 +9,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from contracts.errors import KafkaUnavailable, OffsetsLost
 from contracts.records import Record
 from operations.demo.broker import embedded_broker
-from pipeline.read.topic_reader import KafkaReader, OffsetSpan, TopicReader
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.topic_reader import KafkaReader, OffsetSpan, TopicReader
+from pipeline.runtime.settings import Settings
 from tests.brokers import ApacheKafka
 from tests.memory_reader import MemoryReader
 from tests.pipeline.lab import arrived

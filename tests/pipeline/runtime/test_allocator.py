@@ -7,7 +7,7 @@ from pathlib import Path
 PROGRAM = """
 import resource
 import pyarrow as pa
-from pipeline.allocator import hold_memory
+from pipeline.runtime.allocator import hold_memory
 
 hold_memory()
 assert pa.default_memory_pool().backend_name == "system"

@@ -27,7 +27,7 @@ from contracts.durations import DAY, Duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.records import LONGEST_VALUE
-from pipeline.tokens import Tokens, TokenSource, tokens_for
+from pipeline.runtime.tokens import Tokens, TokenSource, tokens_for
 from signals.signal import SIGNALS_TOPIC
 from sinks.storage import is_bucket
 

@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from pipeline.settings import Settings, describe, load
+from pipeline.runtime.settings import Settings, describe, load
 from tests.pipeline.lab import contract
 
 SASL = {

@@ -19,7 +19,7 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError, KafkaUnavailable, NotPermitted, SettingsError, TlsFailure, TopicsUnfit
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
-from pipeline.read.topic_checks import (
+from pipeline.runtime.kafka.topic_checks import (
     DEFAULT_MESSAGE_BYTES,
     DLQ_RETENTION_FACTOR,
     ENVELOPE_BYTES,
@@ -28,7 +28,7 @@ from pipeline.read.topic_checks import (
     too_few_partitions,
     topic_problems,
 )
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 
 TIMEOUT_S: Final = 10.0
 

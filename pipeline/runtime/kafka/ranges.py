@@ -9,8 +9,8 @@ from typing import Any, Final
 from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
 from contracts.errors import KafkaUnavailable, NotPermitted
-from pipeline.read.relay_progress import retry_group
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.relay_progress import retry_group
+from pipeline.runtime.settings import Settings
 
 Place = tuple[str, int]
 """A topic and a partition."""

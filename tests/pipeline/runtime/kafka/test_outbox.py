@@ -11,8 +11,8 @@ from confluent_kafka import KafkaError
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.errors import KafkaUnavailable
-from pipeline.settings import Settings
-from pipeline.write.producer import Outbox, OutgoingRecord
+from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
+from pipeline.runtime.settings import Settings
 from tests.brokers import ApacheKafka
 from tests.mock_brokers import mock_brokers
 from tests.waiting import until

@@ -8,7 +8,7 @@ A batch of 15 KB can hold gigabytes once it is decompressed, so batches are deco
 aiokafka's parser, which is written in C, reads usual batches. Those that it refuses, or that do not fit, are read from
 a stream, field by field.
 
-This module uses private members of `aiokafka.consumer.fetcher`, and tests/pipeline/read/test_fetch.py fails when an
+This module uses private members of `aiokafka.consumer.fetcher`, and tests/pipeline/runtime/kafka/test_fetch.py fails when an
 upgrade moves one:
 
 - `MemoryRecords` and `PartitionRecords`, both looked up when a response is unpacked

@@ -14,7 +14,7 @@ from typing import Final
 
 from pydantic import SecretStr
 
-from pipeline.settings import Settings
+from pipeline.runtime.settings import Settings
 
 # At INFO, these libraries log more than changes of the worker's state.
 CHATTY: Final = ("faust", "mode", "aiokafka", "asyncio", "pipeline.read.consumer")

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from pipeline.read.topic_checks import ENVELOPE_BYTES, Topic, TopicProblem, topic_problems
+from pipeline.runtime.kafka.topic_checks import ENVELOPE_BYTES, Topic, TopicProblem, topic_problems
 
 SOURCES = ("exposures", "outcomes", "guardrails")
 HOUR_MS = 3_600_000

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 from contracts.errors import KafkaUnavailable
 from contracts.records import TopicOffsets
-from pipeline.read import relay_progress
-from pipeline.read.relay_progress import RelayLimit, RelayProgress, RelayWatch, SourceProgress
-from pipeline.read.topics import await_brokers
-from pipeline.settings import Settings
+from pipeline.runtime.kafka import relay_progress
+from pipeline.runtime.kafka.relay_progress import RelayLimit, RelayProgress, RelayWatch, SourceProgress
+from pipeline.runtime.kafka.topics import await_brokers
+from pipeline.runtime.settings import Settings
 
 
 def progress(through, end):

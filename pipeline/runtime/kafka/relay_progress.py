@@ -17,9 +17,9 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import MINUTE
 from contracts.errors import KafkaError, NotPermitted
 from contracts.records import TopicOffsets
-from pipeline.read.group_offsets import committed_offsets, subscribed_topics
-from pipeline.read.topics import await_brokers, offsets_of, topic_exists
-from pipeline.settings import Settings
+from pipeline.runtime.kafka.group_offsets import committed_offsets, subscribed_topics
+from pipeline.runtime.kafka.topics import await_brokers, offsets_of, topic_exists
+from pipeline.runtime.settings import Settings
 
 log = logging.getLogger(__name__)
 

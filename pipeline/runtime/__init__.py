@@ -1,0 +1,1 @@
+"""What all processes share: settings, tokens, Kafka clients, the HTTP server and logs. Start at `settings.py`."""
