@@ -15,7 +15,6 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import TIMESTAMP
 
 EARLIEST: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
 LATEST: Final = 253_402_300_799_999_999  # the last microsecond of the year 9999; Python and SQL cannot print later ones
@@ -39,9 +38,6 @@ _USUAL: Final = (
 """Times that Arrow is sure to read, so that no other text of a column makes it fail; February 29 is not among them."""
 
 _NANOSECONDS: Final = pa.timestamp("ns", tz="UTC")
-_SHORTEST_UTC: Final = len("2026-06-07T10:15:30Z")
-_SHORTEST_OFFSET: Final = len("2026-06-07T10:15:30+00:00")
-_OFFSET_SIGN, _OFFSET_COLON = 6, 3  # places of `+` and `:` in `+05:30`, counted from the end
 
 
 def parse_time(text: str) -> int:
@@ -63,9 +59,6 @@ def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArr
 
     A text that is not accepted has 0 microseconds. Raises nothing for any text.
     """
-    if (whole := _cast(texts)) is not None:
-        return whole, np.ones(len(texts), dtype=np.bool_)
-
     times = np.zeros(len(texts), dtype=np.int64)
     is_usual = pc.match_substring_regex(texts, _USUAL)
     accepted = np.array(is_usual, dtype=np.bool_)
@@ -126,28 +119,3 @@ def format_time(microseconds: int, timespec: Literal["milliseconds", "microsecon
 def _format_seconds(seconds: int) -> str:
     """Return date and time without a zone. Successive events mostly have the same, and it takes 2 µs."""
     return (_EPOCH + timedelta(seconds=seconds)).isoformat().removesuffix("+00:00")
-
-
-def _cast(texts: pa.StringArray) -> npt.NDArray[np.int64] | None:
-    """Cast the whole column; return None if Arrow cannot read a text, or might read it although it is not RFC 3339.
-
-    Arrow also reads `10:15Z`, `+05` and `+0530`. So a text must be long enough to have seconds, and end in `Z` or in an
-    offset with a colon.
-    """
-    if len(texts) == 0:
-        return np.zeros(0, dtype=np.int64)
-    try:
-        times = pc.cast(texts, TIMESTAMP).view(pa.int64()).to_numpy()
-    except pa.ArrowInvalid:
-        return None
-    ends = np.frombuffer(texts.buffers()[1], dtype=np.int32)[texts.offset : texts.offset + len(texts) + 1]
-    lengths, ends = np.diff(ends), ends[1:]
-    text = np.frombuffer(texts.buffers()[2], dtype=np.uint8)
-    utc = (text[ends - 1] == ord("Z")) & (lengths >= _SHORTEST_UTC)
-    if not utc.all():
-        sign = text[ends - _OFFSET_SIGN]
-        signed = (sign == ord("+")) | (sign == ord("-"))
-        zoned = signed & (text[ends - _OFFSET_COLON] == ord(":")) & (lengths >= _SHORTEST_OFFSET)
-        if not (utc | zoned).all():
-            return None
-    return np.asarray(times, dtype=np.int64)
