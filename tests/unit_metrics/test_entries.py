@@ -194,10 +194,8 @@ def test_entries_equal_the_model(tmp_path, monkeypatch, seed, calls_per_slice, s
     with connect(tmp_path, flag="route", flag_views=False) as connection:
         configure_for_entries(connection)
         history = History.read(connection, "route")
-        steps = set()
         query = EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True)
-        entries = Entries.read(connection, history, query, lambda step, _: steps.add(step))
-    assert ("Reading facts" in steps) == bool(single_calls)
+        entries = Entries.read(connection, history, query)
 
     by_unit = {}
     for event in events:

@@ -3,16 +3,6 @@
 {% set fact_is_excluded = "list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])" %}
 -- A row is a call, as the current flag file interprets it. Texts become numbers here, so that the rows are small.
 WITH exposures AS (
-    {% if of_facts %}
-    -- A row is the one exposure of a fact.
-    SELECT
-        * EXCLUDE (attributes), map_entries(attributes) AS attributes, window_start AS event_time, 0 AS copy,
-        fallbacks > 0 AS fallback_used, failures > 0 AS failed, false AS cancelled, {{ fact_is_excluded }} AS is_excluded,
-        NULL::VARCHAR AS event, NULL::VARCHAR AS trace_id, NULL::VARCHAR AS settings
-    FROM source.facts
-    ANTI JOIN uncached ON hash(unit_id) = uncached.unit
-    WHERE flag_key = {{ contract.flag_key | literal }}
-    {% else %}
     -- A row is an exposure, and whether the flag file excludes it.
     SELECT
         unit_id, variation, event_time, copy, partition, attributes, segments, model_route, prompt_version,
@@ -26,8 +16,7 @@ WITH exposures AS (
         event, trace_id, {{ codes.settings_among(settings) }} AS settings
     FROM source.records
     WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure' AND dated_at >= {{ since }}
-        {{ "AND assignment_unit IS NOT NULL" if has_old_events }} {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}
-    {% endif %}
+        {{ "AND assignment_unit IS NOT NULL" if has_old_events }}
     {% if has_old_events %}
     UNION ALL
     -- Formats 1 and 2 kept attributes and exclusions in facts alone.
@@ -93,7 +82,6 @@ SELECT
     {% for name in query.ids %}
     , if(source.value_of(attributes, {{ name | literal }}) IS NULL, 0, hash(source.value_of(attributes, {{ name | literal }}))) AS id_{{ loop.index0 }}
     {% endfor %}
-    {{ ", outcomes, metrics" if of_facts }}
     {% if query.with_ids or query.unit %}
     , owner AS unit_id, unit_id AS assigned_id
     {% endif %}

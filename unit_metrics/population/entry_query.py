@@ -17,7 +17,6 @@ from unit_metrics.population.call_counts import describe_calls
 from unit_metrics.population.history import History
 from unit_metrics.population.progress import Meter, Progress, no_progress
 from unit_metrics.population.routes import reported_routes
-from unit_metrics.population.single_calls import interchangeable_versions
 from unit_metrics.population.slices import CALLS_PER_SLICE, Slices, sliced, without_copies
 from unit_metrics.population.traffic import Span
 from unit_metrics.query.metrics import Column, EventName, Source, sources_of
@@ -25,11 +24,9 @@ from unit_metrics.query.session import with_threads
 from unit_metrics.query.templates import render
 from unit_metrics.query.together import together
 from unit_metrics.unit_values.aftermaths import Aftermaths
-from unit_metrics.unit_values.entering import AT_ENTRY, Entering, count_members
+from unit_metrics.unit_values.entering import Entering, count_members
 from unit_metrics.unit_values.measuring import measure
 from unit_metrics.unit_values.pairs import number_units
-
-_SINGLE_CALLS: Final = "SELECT count(*) FROM source.facts WHERE flag_key = ? AND exposures = 1 AND outcomes <= 1"
 
 _BATCH: Final = 250_000  # rows
 _MOST_THREADS: Final = 4  # each holds the arrays of one slice
@@ -87,16 +84,7 @@ class EntryReader:
 
     def read(self) -> Iterator[pa.Table]:
         """Yield the entries with their metrics, in at least one table."""
-        for entries in self._from_events():
-            yield entries
-
-        if self._cached_count:
-            facts = self._stream(self.connection, self._render("single_calls.sql", of_facts=True))
-            for batch in Meter(self.progress, "Reading facts", self._cached_count).watch(facts):
-                yield pa.Table.from_batches([batch.select(entries.column_names).cast(entries.schema)])
-
-    def _from_events(self) -> Iterator[pa.Table]:
-        scans = [self._render("calls.sql"), self._render("readings.sql")]
+        scans = [render(f"population/{name}.sql", **self._values) for name in ("calls", "readings")]
         meter = Meter(self.progress, "Reading events", 2 * self._call_count)  # there is about one outcome per call
 
         # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores: to hand rows from one
@@ -143,27 +131,9 @@ class EntryReader:
     def _routes(self) -> pa.Table:
         return reported_routes(self.history, self.query.variations, self.variations)
 
-    @cached_property
-    def _cached_count(self) -> int:
-        """At least how many units are read from their facts; 0 if that saves little. `uncached` has all others."""
-        query, flag_key = self.query, self.history.contract.flag_key
-        calls = int(self.history.traffic.calls.sum())
-        if calls < CALLS_PER_SLICE or query.unit or query.only or query.segments:  # facts lack the segments
-            return 0
-
-        versions = interchangeable_versions(self.history, self._sources, [*query.attributes, *query.ids])
-        [(single_calls,)] = self.connection.execute(_SINGLE_CALLS, [flag_key]).fetchall()
-        if not versions or single_calls < calls / 2:
-            return 0
-
-        uncached = render("population/uncached.sql", versions=versions, **self._values)
-        self.connection.execute(f"CREATE OR REPLACE TABLE uncached AS {uncached}")
-        return max(int(single_calls) - len(self.connection.table("uncached")), 1)
-
     @property
     def _call_count(self) -> int:
-        """How many calls are read from events."""
-        return 0 if self.query.only else int(self.history.traffic.calls.sum()) - self._cached_count
+        return 0 if self.query.only else int(self.history.traffic.calls.sum())
 
     @property
     def _slice_count(self) -> int:
@@ -192,9 +162,6 @@ class EntryReader:
         """Control's route is asked for in the flag's window alone."""
         return [(0, self.history.contract.window_us), *product(range(1, len(self.query.variations)), self._windows)]
 
-    def _render(self, template: str, *, of_facts: bool = False) -> str:
-        return render(f"population/{template}", has_cache=bool(self._cached_count), of_facts=of_facts, **self._values)
-
     @cached_property
     def _values(self) -> dict[str, object]:
         """What the templates may name."""
@@ -205,10 +172,6 @@ class EntryReader:
             "contract": contract,
             "variations": self.variations,
             "sources": self._sources,
-            "columns": self.columns,
-            "at_entry": AT_ENTRY.pattern,
-            "windows": self._windows,
-            "routes_and_windows": self._routes_and_windows,
             "offline": self.history.during(["offline"]),
             "other_units": sorted(name for name in named_units if contract.unit not in {None, unit_kind(name)}),
             "has_old_events": traffic.unit.where(lambda name: name is None).any(),

@@ -13,4 +13,3 @@ SELECT
     * EXCLUDE (unit_id, event_time) REPLACE (hash(unit_id, copy) AS copy, {{ codes.position("named", variations) }} AS named)
 FROM readings
 WHERE NOT {{ codes.is_during(offline) }} {{ "AND unit_id = " ~ query.only | literal if query.only }}
-    {{ "AND hash(unit_id) IN (FROM uncached)" if has_cache }}
