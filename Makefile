@@ -71,7 +71,7 @@ recovery: venv ## measure how long partitions are stalled when their worker is k
 	$(BIN)/python -m benchmarks.recovery
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
-	$(BIN)/python -m tests.brokers run
+	$(BIN)/python -m tests.support.kafka.brokers run
 
 lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --upgrade --all-extras pyproject.toml client/pyproject.toml --output-file requirements-dev.txt
@@ -79,8 +79,8 @@ lock: venv ## regenerate the locks from pyproject.toml
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
 
 release: venv ## record the public interface and a lake, which later versions must keep supporting
-	RELEASE=1 $(BIN)/pytest tests/released tests/integration/test_json.py tests/readout/test_commands.py -k "keep or stay or saved"
-	$(BIN)/python -m tests.releases $$($(BIN)/evidence --version | cut -d' ' -f2)
+	RELEASE=1 $(BIN)/pytest tests/public_interface tests/integration/test_json.py tests/readout/test_commands.py -k "keep or stay or saved"
+	$(BIN)/python -m tests.stored_lakes $$($(BIN)/evidence --version | cut -d' ' -f2)
 
 $(BIN)/evidence: requirements-build.txt requirements-dev.txt pyproject.toml client/pyproject.toml
 	$(PYTHON) -m venv .venv

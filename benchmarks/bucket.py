@@ -28,7 +28,7 @@ from benchmarks.testbed import start_testbed
 from pipeline.scheduler import PARALLEL_CHECKPOINTS
 from sinks.committing.commit import recover
 from sinks.storage import bucket, open_storage
-from tests.pipeline.lab import new_partition
+from tests.support.pipeline.lab import new_partition
 
 LAKE: Final = "s3://slow/lake"
 LATENCY_S: Final = 0.02

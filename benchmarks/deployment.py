@@ -15,11 +15,11 @@ from pathlib import Path
 
 from benchmarks.testbed import start_testbed
 from operations.demo.broker import free_port
-from tests.chaos.shipped import Processes, Product, flag_file
-from tests.integration.deployment import Deployment
-from tests.object_stores import minio_server
-from tests.served import get
-from tests.waiting import until
+from tests.support.chaos.shipped import Processes, Product, flag_file
+from tests.support.deployment.deployment import Deployment
+from tests.support.lake.object_stores import minio_server
+from tests.support.waiting import until
+from tests.support.web_server import get
 
 HEAD = """\
 | partitions | events of history | requests per minute | MB downloaded per minute | CPU, % of a core | $ per month |

@@ -23,7 +23,7 @@ from benchmarks.testbed import Run, Testbed, child_of, cpu_seconds, start_testbe
 from contracts.columns import KINDS
 from operations.demo.traffic import Message
 from signals.signal import SIGNALS_TOPIC
-from tests.commands import run
+from tests.support.commands import run
 
 HEAD: Final = """\
 | events/s | worker, % of a core | µs per event | times the validator's CPU | peak MB | severe signal, s | audit |

@@ -25,10 +25,10 @@ from operations.demo.broker import free_port
 from signals.rule_progress import read_progress
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
-from tests.faulty_store import faulty_store
-from tests.object_stores import CREDENTIALS, listens, moto_server, new_lake
-from tests.served import get
-from tests.waiting import until
+from tests.support.lake.faulty_store import faulty_store
+from tests.support.lake.object_stores import CREDENTIALS, listens, moto_server, new_lake
+from tests.support.waiting import until
+from tests.support.web_server import get
 
 SIZES: Final = ((5, 30), (50, 300))
 SMALL: Final = "small"

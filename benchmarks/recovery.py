@@ -20,7 +20,7 @@ from benchmarks.soak import manifests
 from benchmarks.stream import SHAPES, Stream
 from benchmarks.testbed import Run, child_of, start_testbed
 from operations.demo.traffic import Message
-from tests.waiting import until
+from tests.support.waiting import until
 
 UNITS: Final = (100_000, 1_000_000)
 PARTITIONS: Final = 6

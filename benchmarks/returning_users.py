@@ -20,7 +20,7 @@ from contracts.flags import load_contract
 from sinks.committing.lineage import open_lake
 from sinks.formats.segments import hashed
 from sinks.storage import open_storage
-from tests.pipeline.lab import Lab
+from tests.support.pipeline.lab import Lab
 
 CONTRACT: Final = load_contract(FLAG, "chat.yaml")
 

@@ -18,7 +18,7 @@ from signals.statistics.silence import find_silence
 from signals.statistics.spans import Means, Shares
 from signals.statistics.threshold_test import ThresholdTest, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
-from tests.signals.traffic import contract_with
+from tests.support.signals.traffic import contract_with
 from unit_metrics.unit_values.observations import EXPOSED, Observations, together
 
 Values = npt.NDArray[np.float64]

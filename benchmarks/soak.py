@@ -30,7 +30,7 @@ from sinks.committing.archives import LISTED
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
-from tests.waiting import until
+from tests.support.waiting import until
 
 Sample = dict[str, float]
 

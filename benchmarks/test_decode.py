@@ -17,7 +17,7 @@ from contracts.flags import read_contracts
 from contracts.placement import murmur2_partition
 from pipeline.decode.decoder import Decoder
 from pipeline.runtime.kafka.fetch import PART_RECORDS
-from tests.pipeline.decode.envelope_forms import record_of
+from tests.support.pipeline.envelope_forms import record_of
 
 COUNT: Final = PART_RECORDS
 MORE: Final = {"attributes": {"locale": "en", "plan": "enterprise"}, "segments": ["paid_support_chat"]}

@@ -19,8 +19,8 @@ from contracts.columns import KINDS
 from operations.demo.publish import publish
 from operations.demo.traffic import Message
 from pipeline.runtime.settings import PREFIX
-from tests.brokers import ApacheKafka, kafka_jars
-from tests.commands import run
+from tests.support.commands import run
+from tests.support.kafka.brokers import ApacheKafka, kafka_jars
 
 ROOT: Final = Path(__file__).parents[1]
 BYTECODE: Final = "PYTHONDONTWRITEBYTECODE"

@@ -8,7 +8,7 @@ import sys
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import hypothesis
 import pytest
@@ -16,10 +16,10 @@ import pytest
 from contracts.errors import KafkaUnavailable
 from operations.demo.broker import embedded_broker
 from pipeline.runtime.settings import PREFIX, Settings
-from tests.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
-from tests.object_stores import CREDENTIALS, moto_server, new_lake
-
-CI = os.environ.get("CI", "").lower() in {"1", "true"}
+from tests.support import ROOT
+from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
+from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
+from tests.support.requirements import CI, missing
 
 SLOW = (
     "tests/benchmarks/",
@@ -35,7 +35,7 @@ SLOW = (
     "tests/operations/topics/",
     "tests/pipeline/join/test_large_closes.py",
     "tests/readout/",
-    "tests/releases/",
+    "tests/stored_lakes/",
     "tests/sinks/test_compaction.py",
     "tests/sinks/test_delta_log.py",
     "tests/operations/test_erasure.py",
@@ -180,14 +180,7 @@ def bucket_lake(s3: str, monkeypatch: pytest.MonkeyPatch) -> str:
 @pytest.fixture(scope="session")
 def checkout() -> Path:
     """Give the root of the checkout."""
-    return Path(__file__).resolve().parent.parent
-
-
-def missing(reason: str) -> NoReturn:
-    """Skip the test on a laptop; fail it in CI, where the brokers must be available."""
-    if CI:
-        pytest.fail(reason)
-    pytest.skip(reason)
+    return ROOT
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from evidence_client.events import Message as ClientMessage
 from operations.demo.publish import publish
 from operations.demo.traffic import Message
 from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
-from tests.mock_brokers import mock_brokers
+from tests.support.kafka.mock_brokers import mock_brokers
 
 TOPIC: Final = "exposures"
 COUNT: Final = 5

@@ -1,11 +1,11 @@
 """The pages for contributors name files and things that are there."""
 
 import re
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+from tests.support import ROOT
+
 PAGES = ("CONTRIBUTING.md", "docs/architecture.md")
 FILE = re.compile(
     r"`((?:[a-z_]+/)*[a-z_]+\.(?:py|sql|md|txt)|(?:cli|tests|sinks|pipeline|readout|contracts)/[a-z_/]*)`"
@@ -38,3 +38,9 @@ def test_every_guarantee_names_tests_that_are_there():
     assert len(named) > 20
     for name, file in named:
         assert re.search(rf"^(def |class )?{name}\b", (ROOT / file).read_text(), re.MULTILINE), name
+
+
+def test_tests_share_code_only_through_the_support_package():
+    other_import = re.compile(r"^\s*(from|import) tests\b(?!\.support)", re.MULTILINE)
+    files = [*ROOT.glob("tests/**/*.py"), *ROOT.glob("benchmarks/**/*.py")]
+    assert [file for file in files if other_import.search(file.read_text())] == []

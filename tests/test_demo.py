@@ -18,9 +18,9 @@ from operations.demo.traffic import RESOLVED
 from readout.lake import observe
 from readout.readout import readout
 from readout.result import FullReadout
-from tests.installed import installed
-from tests.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
-from tests.readout.lakes import FLAG, Unit, written
+from tests.support.installation import installed
+from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
+from tests.support.readout.lakes import FLAG, Unit, written
 from unit_metrics.views import connect
 
 

@@ -17,7 +17,7 @@ from packaging.utils import canonicalize_name
 
 from operations.relay.metrics import PORT
 from pipeline.runtime.settings import PREFIX, describe
-from tests.installed import built_wheel
+from tests.support.installation import built_wheel, pins
 
 LOCKS = {
     "requirements.txt": (),
@@ -34,12 +34,6 @@ def project(checkout: Path) -> dict[str, Any]:
 @pytest.fixture
 def composition(checkout: Path) -> dict[str, Any]:
     return dict(yaml.safe_load((checkout / "docker-compose.yml").read_text()))
-
-
-def pins(lock: Path) -> dict[str, str]:
-    """Read the version of each package, by its normalised name."""
-    found = re.findall(r"^([A-Za-z0-9._-]+)==([^\s;]+)", lock.read_text(), re.MULTILINE)
-    return {canonicalize_name(name): version for name, version in found}
 
 
 # locks
@@ -202,6 +196,6 @@ def test_grafana_finds_its_prometheus_and_its_dashboard(checkout: Path, composit
 
 
 def test_composition_runs_the_kafka_that_the_tests_run(checkout: Path, composition: dict[str, Any]) -> None:
-    pom = ET.fromstring((checkout / "tests" / "kafka" / "pom.xml").read_text())  # noqa: S314  # our own file
+    pom = ET.fromstring((checkout / "tests" / "support" / "kafka" / "pom.xml").read_text())  # noqa: S314  # our own file
     version = pom.findtext("{*}properties/{*}kafka.version")
     assert composition["services"]["kafka"]["image"] == f"apache/kafka:{version}"

@@ -16,9 +16,9 @@ from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
 from pipeline.decode.decoder import Decoder
 from pipeline.runtime.settings import Settings
-from tests.client.topics import Topics
-from tests.contracts.records import a_record
-from tests.pages import README, ROOT, Terminal, blocks, docs, exchanges, rehearse
+from tests.support.client.topics import Topics
+from tests.support.pages import README, ROOT, Terminal, blocks, docs, exchanges, rehearse
+from tests.support.pipeline.records import a_record
 
 if TYPE_CHECKING:
     from contracts.columns import Kind

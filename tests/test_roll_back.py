@@ -6,16 +6,16 @@ import subprocess
 import sys
 import time
 from contextlib import contextmanager
-from pathlib import Path
 
 from confluent_kafka import Producer
 
 from signals.signal import SIGNALS_TOPIC
-from tests.mock_brokers import mock_brokers
-from tests.operations.respond.doubles import webhook
-from tests.signals.test_signal import SIGNAL
+from tests.support import ROOT
+from tests.support.flag_services.apis import webhook
+from tests.support.kafka.mock_brokers import mock_brokers
+from tests.support.signals.example import SIGNAL
 
-SCRIPT = Path(__file__).parents[1] / "examples" / "roll_back.py"
+SCRIPT = ROOT / "examples" / "roll_back.py"
 
 
 @contextmanager

@@ -29,7 +29,7 @@ from signals.evaluation.windows import WindowEvaluator
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
-from tests.signals.lakes import PARTITIONS, Lake
+from tests.support.signals.lakes import PARTITIONS, Lake
 
 STEP: Final = 1_800_000_000
 """µs between two looks at the rules. Signals depend on event time alone, so more looks would find the same."""

@@ -7,7 +7,7 @@ stay, since every reader reads all versions, also in one lake; compactions write
 **To add a column**, append it as nullable to the schema of its table or of events. No other code is needed: files
 without it are read with nulls. Any other change needs a module like `sinks.formats.version_1`, which says what differed
 before. If the format was released, raise `SCHEMA_VERSION`, so that older workers refuse what they would lose;
-tests/releases/test_formats.py says when.
+tests/stored_lakes/test_formats.py says when.
 """
 
 from collections.abc import Callable

@@ -12,7 +12,7 @@ from benchmarks.stream import SHAPES, Stream
 from contracts.columns import KINDS
 from contracts.flags import load_contract
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import Lab
+from tests.support.pipeline.lab import Lab
 
 EVENTS = 3_000
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.load import FLAG, SETTINGS
-from tests.integration.deployment import Deployment
+from tests.support.chaos.load import FLAG, SETTINGS
+from tests.support.deployment.deployment import Deployment
 
 PARTITIONS = 6
 

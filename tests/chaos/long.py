@@ -24,20 +24,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from contracts.errors import KafkaUnavailable
-from tests.brokers import ApacheKafka, kafka_jars
-from tests.chaos.fleet import Fleet, Member, fleet_of
-from tests.chaos.load import FLAG, SETTINGS, Load
-from tests.chaos.points import BETWEEN_FILES, COMPACTING, STEP_ENDS, Plan
-from tests.chaos.verdict import judge
-from tests.faulty_store import FaultyStore, faulty_store
-from tests.integration.deployment import Deployment
-from tests.object_stores import CREDENTIALS, versity_gateway
-from tests.waiting import until
+from tests.support.chaos.fleet import Fleet, Member, fleet_of
+from tests.support.chaos.load import FLAG, SETTINGS, Load
+from tests.support.chaos.points import BETWEEN_FILES, COMPACTING, STEP_ENDS, Plan
+from tests.support.chaos.verdict import judge
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka, kafka_jars
+from tests.support.lake.faulty_store import FaultyStore, faulty_store
+from tests.support.lake.object_stores import CREDENTIALS, versity_gateway
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["main"]
 
 WORKERS: Final = 3
 PARTITIONS: Final = 6

@@ -6,15 +6,15 @@ from concurrent.futures import Future
 import pytest
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import fleet_of
-from tests.chaos.forms import long_form
-from tests.chaos.load import FLAG, Load
-from tests.chaos.points import Plan
-from tests.chaos.verdict import judge
-from tests.integration.deployment import Deployment, exposure, outcome, pair
-from tests.pipeline import lab
-from tests.waiting import until
+from tests.support.chaos.fleet import fleet_of
+from tests.support.chaos.forms import long_form
+from tests.support.chaos.load import FLAG, Load
+from tests.support.chaos.points import Plan
+from tests.support.chaos.verdict import judge
+from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.pipeline import lab
+from tests.support.waiting import until
 
 
 @long_form

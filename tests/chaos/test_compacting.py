@@ -13,15 +13,15 @@ import pytest
 
 from operations.audit.audit import audit
 from sinks.storage import LocalStorage
-from tests.chaos.forms import long_form
-from tests.chaos.points import COMPACTING, Plan
-from tests.commands import PYTHONPATH
-from tests.operations.audit.auditing import topics_of
-from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
-from tests.waiting import until
+from tests.support import ROOT
+from tests.support.chaos.forms import long_form
+from tests.support.chaos.points import COMPACTING, Plan
+from tests.support.commands import PYTHONPATH
+from tests.support.lake.auditing import topics_of
+from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
+from tests.support.waiting import until
 from unit_metrics.views import connect
 
-ROOT = Path(__file__).resolve().parents[2]
 END_S = 60.0
 
 
@@ -30,7 +30,7 @@ def compaction(lake: Path, plan: Plan) -> Iterator[subprocess.Popen[bytes]]:
     """Compact a lake with small files in a process with a fault; kill it at the end of the block."""
     copy_lake(lab_with_small_files().storage, LocalStorage(lake))
     process = subprocess.Popen(
-        [sys.executable, "-m", "tests.chaos.compaction", str(lake)],
+        [sys.executable, "-m", "tests.support.chaos.compaction", str(lake)],
         env=os.environ | plan.variables() | {"PYTHONPATH": PYTHONPATH},
         cwd=ROOT,
         stdout=subprocess.DEVNULL,

@@ -14,7 +14,7 @@ from operations.audit.audit import audit
 from sinks.committing.lineage import Lineage, open_lake, read_lake
 from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import FLAG, Lab, contract, exposure, outcome
+from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 
 SEED = 11
 UNITS = [f"u{number}" for number in range(120)]

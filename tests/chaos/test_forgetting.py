@@ -9,14 +9,14 @@ from collections.abc import Callable
 import pytest
 
 from sinks.storage import open_storage
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import fleet_of
-from tests.chaos.forms import long_form
-from tests.chaos.load import Load
-from tests.chaos.verdict import fact_in
-from tests.commands import environment, running
-from tests.integration.deployment import Deployment
-from tests.sinks.searching import files_with
+from tests.support.chaos.fleet import fleet_of
+from tests.support.chaos.forms import long_form
+from tests.support.chaos.load import Load
+from tests.support.chaos.verdict import fact_in
+from tests.support.commands import environment, running
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.lake.searching import files_with
 from unit_metrics.views import reading
 
 SEED = 1

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import Fleet, Member, fleet_of
-from tests.chaos.forms import long_form
-from tests.chaos.load import MINUTE, Load
-from tests.chaos.verdict import judge
-from tests.integration.deployment import Deployment
+from tests.support.chaos.fleet import Fleet, Member, fleet_of
+from tests.support.chaos.forms import long_form
+from tests.support.chaos.load import MINUTE, Load
+from tests.support.chaos.verdict import judge
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka
 
 LEAVING = (0, -2, 0)  # the oldest worker, the second newest, the oldest
 

@@ -8,14 +8,14 @@ from signal import SIGSTOP
 
 import pytest
 
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import fleet_of
-from tests.chaos.forms import long_form
-from tests.chaos.load import Load
-from tests.chaos.points import Plan
-from tests.chaos.verdict import judge
-from tests.faulty_store import faulty_store
-from tests.integration.deployment import Deployment
+from tests.support.chaos.fleet import fleet_of
+from tests.support.chaos.forms import long_form
+from tests.support.chaos.load import Load
+from tests.support.chaos.points import Plan
+from tests.support.chaos.verdict import judge
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.lake.faulty_store import faulty_store
 
 HANGING = ("before commit", "after commit")
 

@@ -3,13 +3,13 @@
 import random
 from collections.abc import Callable
 
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import fleet_of
-from tests.chaos.forms import IS_LONG
-from tests.chaos.load import Load
-from tests.chaos.points import BETWEEN_FILES, STEP_ENDS, Plan
-from tests.chaos.verdict import judge
-from tests.integration.deployment import Deployment
+from tests.support.chaos.fleet import fleet_of
+from tests.support.chaos.forms import IS_LONG
+from tests.support.chaos.load import Load
+from tests.support.chaos.points import BETWEEN_FILES, STEP_ENDS, Plan
+from tests.support.chaos.verdict import judge
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka
 
 WORKERS = 3
 SEED = 1

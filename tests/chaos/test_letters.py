@@ -7,8 +7,8 @@ import uuid
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
-from tests.brokers import ApacheKafka
-from tests.waiting import until
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.waiting import until
 
 DAY_MS = 86_400_000
 FLUSHES = 20

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 from contracts.dead_letters import DLQ_SUFFIX
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import fleet_of
-from tests.chaos.forms import long_form
-from tests.chaos.load import Load
-from tests.chaos.verdict import judge
-from tests.integration.deployment import Deployment
-from tests.waiting import until
+from tests.support.chaos.fleet import fleet_of
+from tests.support.chaos.forms import long_form
+from tests.support.chaos.load import Load
+from tests.support.chaos.verdict import judge
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.waiting import until
 
 HANGING_S = 4.0  # two sessions
 

@@ -14,16 +14,16 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from operations.demo.broker import free_port
 from signals.store import SignalStore
 from sinks.storage import open_storage
-from tests.chaos.forms import IS_LONG
-from tests.chaos.shipped import Processes, Product, flag_file
-from tests.commands import environment, running
-from tests.conftest import missing
-from tests.integration.deployment import Deployment
-from tests.object_stores import MINIO_MISSING, minio_server
-from tests.operations.respond.doubles import webhook
-from tests.served import get
-from tests.sinks.searching import files_with, plain
-from tests.waiting import until
+from tests.support.chaos.forms import IS_LONG
+from tests.support.chaos.shipped import Processes, Product, flag_file
+from tests.support.commands import environment, running
+from tests.support.deployment.deployment import Deployment
+from tests.support.flag_services.apis import webhook
+from tests.support.lake.object_stores import MINIO_MISSING, minio_server
+from tests.support.lake.searching import files_with, plain
+from tests.support.requirements import missing
+from tests.support.waiting import until
+from tests.support.web_server import get
 
 if IS_LONG:
     SECONDS, PARTITIONS, RATE, WINDOW = 60 * min(float(os.environ["CHAOS_MINUTES"]), 30), 48, 50, "3m"

@@ -2,10 +2,9 @@
 
 import json
 import sys
-from collections.abc import Callable
 from importlib.metadata import metadata, version
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import pytest
 
@@ -13,18 +12,9 @@ from cli.console import Exit
 from cli.main import COMMANDS, main
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import FLAG
-
-
-class Ended(NamedTuple):
-    """A command that has ended."""
-
-    code: int
-    out: str
-    err: str
-
-
-Run = Callable[..., Ended]
+from tests.support import ROOT
+from tests.support.cli_results import Ended, Run, complaint
+from tests.support.pipeline.lab import FLAG
 
 
 @pytest.fixture
@@ -55,14 +45,6 @@ def evidence(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
         return Ended(int(ended.value.code or 0), *capsys.readouterr())
 
     return run
-
-
-def complaint(ended: Ended) -> str:
-    """Return the one line on stderr; nothing is on stdout."""
-    assert ended.out == ""
-    [line] = ended.err.splitlines()
-    assert line.startswith("evidence: ")
-    return line
 
 
 @pytest.mark.parametrize("command", ["worker", "status", "query SELECT", "topics create", "topics check"])
@@ -137,7 +119,7 @@ def test_the_version_is_that_of_the_package(evidence: Run) -> None:
 def test_the_help_the_package_and_the_readme_have_one_tagline(evidence: Run) -> None:
     tagline = metadata("evidence-pipeline")["Summary"]
     assert tagline in " ".join(evidence("--help").out.split())
-    assert f"**{tagline}**" in (Path(__file__).parents[2] / "README.md").read_text()
+    assert f"**{tagline}**" in (ROOT / "README.md").read_text()
 
 
 def test_help_names_every_command(evidence: Run) -> None:

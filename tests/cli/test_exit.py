@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.commands import EVIDENCE, run
-from tests.readout.lakes import experiment, written
+from tests.support.commands import EVIDENCE, run
+from tests.support.readout.lakes import experiment, written
 
 
 def print_version(stdout: int) -> subprocess.CompletedProcess[str]:

@@ -6,9 +6,9 @@ from contracts.records import TopicOffsets
 from operations.erasure_subjects import units_with
 from operations.forgetting import unread_partitions
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import Lab, exposure
-from tests.sinks.compacting import copy_lake
-from tests.sinks.rows import manifest, topic
+from tests.support.lake.compacting import copy_lake
+from tests.support.lake.rows import manifest, topic
+from tests.support.pipeline.lab import Lab, exposure
 
 
 def test_an_attribute_names_units_of_facts_open_events_and_late_records(tmp_path: Path) -> None:

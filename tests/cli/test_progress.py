@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from cli.progress import slow_progress
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Terminal(io.StringIO):

@@ -1,6 +1,6 @@
 """Commands start without the libraries that they do not use."""
 
-from tests.commands import run
+from tests.support.commands import run
 
 
 def test_a_worker_starts_without_pandas_and_the_sql_libraries() -> None:

@@ -30,10 +30,10 @@ from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
 from sinks.storage import LocalStorage
-from tests.operations.dead_letters.lakes import lab_on_disk
-from tests.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, exposure, outcome
-from tests.pipeline.telemetry.looks import MINUTE, SECOND
-from tests.signals.test_signal import SIGNAL
+from tests.support.dead_letters.lakes import lab_on_disk
+from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, exposure, outcome
+from tests.support.pipeline.worker_states import MINUTE, SECOND
+from tests.support.signals.example import SIGNAL
 
 
 @pytest.fixture(scope="module")

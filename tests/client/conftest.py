@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from evidence_client import Evidence, MemoryPublisher, Route
-from tests.client.assignments import assigned
+from tests.support.client.assignments import assigned
 
 
 class Handler(BaseHTTPRequestHandler):

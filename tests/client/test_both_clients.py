@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 from contextlib import suppress
-from pathlib import Path
 
 import openai
 import pytest
@@ -14,12 +13,13 @@ import pytest
 from contracts.columns import KINDS
 from contracts.events import Exposure, Outcome
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
-from tests.client.scenarios import MODEL, SCENARIOS, model_server
-from tests.conftest import missing
-from tests.integration.deployment import Deployment
-from tests.served import get
+from tests.support import ROOT
+from tests.support.client.scenarios import MODEL, SCENARIOS, model_server
+from tests.support.deployment.deployment import Deployment
+from tests.support.requirements import missing
+from tests.support.web_server import get
 
-PACKAGE = Path(__file__).parents[2] / "client-ts"
+PACKAGE = ROOT / "client-ts"
 UNIT = {"flagKey": "route", "unitId": "u", "variation": "candidate"}
 USUAL = {"assignmentUnit": "user", "modelRoute": MODEL, "promptVersion": "p1", "retrievalProfile": "none"}
 FLAG = """\

@@ -14,7 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.test_packaging import pins
+from tests.support.installation import pins
 
 BLOCKED = ("contracts", "growthbook", "openfeature", "pipeline", "readout", "signals", "sinks", "unit_metrics")
 

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 from evidence_client import Evidence, Kind, Loss, MemoryPublisher, Run
 from evidence_client.events import MAX_VALUE_BYTES
 from pipeline.decode.decoder import Decoder
-from tests.client.assignments import RAN, assigned
-from tests.contracts.records import BOOK, NOON, a_record
+from tests.support.client.assignments import RAN, assigned
+from tests.support.pipeline.records import BOOK, NOON, a_record
 
 CALLS: Final = 10
 KINDS: Final[tuple[Kind, ...]] = ("exposure", "outcome", "guardrail")

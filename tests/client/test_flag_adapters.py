@@ -9,7 +9,15 @@ from contracts.events import HEARTBEAT_EVENT, HEARTBEAT_UNIT_PREFIX
 from evidence_client import Assignment, Assignments, Evidence, MemoryPublisher
 from evidence_client.optimizely import Decisions
 from evidence_client.statsig import Experiments
-from tests.client.flag_sdks import KEY, core, legacy, optimizely_sdk, statsig_core, statsig_legacy, statsig_specs
+from tests.support.client.flag_sdks import (
+    KEY,
+    core,
+    legacy,
+    optimizely_sdk,
+    statsig_core,
+    statsig_legacy,
+    statsig_specs,
+)
 
 USERS = [f"user {number}" for number in range(1000)]
 both_sdks = pytest.mark.parametrize(("start", "package"), [(statsig_core, core), (statsig_legacy, legacy)])

@@ -13,7 +13,7 @@ from importlib import import_module
 import pytest
 
 from examples.rollback_loop.model_server import WORDS, chat, messages, responses
-from tests.client.test_protocols import GPT_CALL, ending_with
+from tests.support.client.responses import GPT_CALL, ending_with
 
 pytestmark = pytest.mark.slow
 

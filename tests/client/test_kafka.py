@@ -18,11 +18,11 @@ from confluent_kafka import Message as Record
 from contracts.placement import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
 from pipeline.runtime.settings import Settings
-from tests.brokers import PASSWORD, USERNAME, ApacheKafka
-from tests.client.assignments import RAN, assigned
-from tests.client.topics import PARTITIONS, Topics
-from tests.mock_brokers import mock_brokers
-from tests.waiting import until
+from tests.support.client.assignments import RAN, assigned
+from tests.support.client.topics import PARTITIONS, Topics
+from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka
+from tests.support.kafka.mock_brokers import mock_brokers
+from tests.support.waiting import until
 
 NO_BROKER: Final = "127.0.0.1:1"  # a port without a server
 RATE: Final = 5_000  # events a second

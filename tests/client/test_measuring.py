@@ -12,7 +12,7 @@ import pytest
 
 from evidence_client import Evidence, MemoryPublisher, Route
 from examples.rollback_loop.model_server import DATED, WORDS, chat, messages, model_server
-from tests.client.assignments import assigned
+from tests.support.client.assignments import assigned
 
 ASSIGNMENT = assigned(promised=Route("gpt-4.1", "p1", "r1"))
 PROMPT = [{"role": "user", "content": "Where is my parcel?"}]

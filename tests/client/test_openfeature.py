@@ -17,7 +17,7 @@ from openfeature.track import TrackingEventDetails
 
 from evidence_client import Assignment, Assignments, Evidence, MemoryPublisher, Route
 from evidence_client.openfeature import EvidenceHook, EvidenceProvider
-from tests.waiting import until
+from tests.support.waiting import until
 
 FLAG: Final = "support_answer_model_route"
 ROUTES: Final[dict[str, dict[str, Any]]] = {

@@ -7,7 +7,7 @@ from openai.types.chat import ChatCompletion
 
 from evidence_client import Evidence, MemoryPublisher
 from examples.rollback_loop.model_server import responses
-from tests.client.assignments import assigned
+from tests.support.client.assignments import assigned
 
 
 def cost_of(response, prices=None, cost=None):

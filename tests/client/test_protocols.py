@@ -11,10 +11,10 @@ import pytest
 import requests
 
 from examples.rollback_loop.model_server import chat, messages, responses
+from tests.support.client.responses import GPT_CALL, ending_with
 
 GPT = {"model": "gpt-4.1", "messages": []}
 CLAUDE = {"model": "claude-haiku-4-5", "messages": [], "max_tokens": 50}
-GPT_CALL = ("gpt-4.1", 100, 20, pytest.approx(300e-6))
 ERROR = {"code": 502, "message": "the provider is down"}
 
 
@@ -28,15 +28,6 @@ def gpt(provider):
 def claude(provider):
     with anthropic.Anthropic(base_url=provider.url, api_key="none", max_retries=0) as sdk:
         yield sdk
-
-
-def ending_with(reason, **message):
-    """Return a completion, whole and as a stream."""
-    whole, chunks = chat("gpt-4.1")
-    whole["choices"][0] |= {"finish_reason": reason, "message": {"role": "assistant", **message}}
-    chunks[2]["choices"][0]["delta"] |= message
-    chunks[-2]["choices"][0]["finish_reason"] = reason
-    return whole, chunks
 
 
 @pytest.mark.parametrize("stream", [False, True])

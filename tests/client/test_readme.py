@@ -18,7 +18,7 @@ from openfeature.track import TrackingEventDetails
 from evidence_client import Assignment, DropReason, Evidence, KafkaPublisher, MemoryPublisher, Run, SkipReason
 from evidence_client.events import MAX_VALUE_BYTES
 from evidence_client.kafka import DEFAULTS
-from tests.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
+from tests.support.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
 
 
 @pytest.fixture

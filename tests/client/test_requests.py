@@ -9,7 +9,7 @@ import pytest
 
 from contracts.flags import load_contract
 from evidence_client import Evidence, MemoryPublisher, Route
-from tests.client.assignments import assigned
+from tests.support.client.assignments import assigned
 
 ASSIGNMENT = assigned(promised=Route("gpt-4.1", "p1", "r1"))
 TOOL = [{"name": "order_status"}]

@@ -12,7 +12,7 @@ import pytest
 from opentelemetry.trace import NonRecordingSpan, SpanContext, TraceFlags, use_span
 
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route, Run
-from tests.client.assignments import RAN, assigned
+from tests.support.client.assignments import RAN, assigned
 
 FALLBACK = {"model_route": "support_model_a", "prompt_version": "support_v3", "retrieval_profile": "safe_fallback"}
 

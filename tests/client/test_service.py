@@ -17,8 +17,8 @@ from evidence_client.growthbook import Views
 from evidence_client.openfeature import EvidenceProvider
 from pipeline.decode.decoder import Decoder
 from pipeline.runtime.settings import Settings
-from tests.client.topics import Topics
-from tests.contracts.records import BOOK, a_record
+from tests.support.client.topics import Topics
+from tests.support.pipeline.records import BOOK, a_record
 
 FLAG: Final = "support_answer_model_route"
 ROUTES: Final[dict[str, dict[str, Any]]] = {

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from contracts.changes import Change, changes, effect_of, epoch_key
 from contracts.flags import ContractBook, load_contract
-from tests.contracts.records import EXAMPLE
+from tests.support.pipeline.records import EXAMPLE
 
 LIVE = "2026-06-20"  # in the state ab of the example
 STRING = "flag: {key: f, type: string, variations: {a: m, b: n}}"

@@ -11,7 +11,7 @@ from pydantic import ValidationError
 
 from contracts.columns import Kind
 from contracts.events import MODELS, Exposure, Guardrail, Outcome, json_schema
-from tests.contracts.records import VALID, value_of
+from tests.support.pipeline.records import VALID, value_of
 
 
 def _errors(kind: Kind, value: bytes) -> list[tuple[str, str]]:

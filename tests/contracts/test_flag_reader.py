@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from contracts.errors import ContractError
 from contracts.flag_reader import read_flag_file
 from contracts.flags import load_contract, read_contracts
-from tests.contracts.records import EXAMPLE
+from tests.support.pipeline.records import EXAMPLE
 
 
 def errors(text: str) -> list[str]:

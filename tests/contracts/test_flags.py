@@ -2,7 +2,6 @@
 
 import hashlib
 from datetime import date
-from pathlib import Path
 
 import pytest
 
@@ -11,7 +10,8 @@ from contracts.errors import ContractError
 from contracts.flag_files import SegmentRule
 from contracts.flags import DEFAULT_WINDOW, ContractBook, Metric, Ratio, Route, load_contract, read_contracts
 from contracts.margins import Margin
-from tests.contracts.records import CONTRACT, EXAMPLE
+from tests.support import ROOT
+from tests.support.pipeline.records import CONTRACT, EXAMPLE
 
 FLAG_ONLY = EXAMPLE[: EXAMPLE.index("# The experiment")]
 
@@ -204,7 +204,7 @@ def test_a_book_equals_another_of_the_same_versions() -> None:
 
 
 def test_every_example_loads() -> None:
-    files = sorted((Path(__file__).parents[2] / "examples").glob("*.yaml"))
+    files = sorted((ROOT / "examples").glob("*.yaml"))
     assert read_contracts({file.name: file.read_text(encoding="utf-8") for file in files})
 
 

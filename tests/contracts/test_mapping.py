@@ -13,7 +13,7 @@ from contracts.mapping import SourceMapping
 from contracts.record_paths import expander, finder, list_paths
 from contracts.schemas import source_file_schema
 from contracts.source_files import check_sources, read_source_file
-from tests.pages import ROOT
+from tests.support.pages import ROOT
 
 RECORD_TIME = datetime(2026, 6, 7, 12, tzinfo=UTC)
 TIME = datetime(2026, 6, 7, 10, 15, 30, tzinfo=UTC)

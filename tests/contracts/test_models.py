@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from contracts.changes import epoch_key
 from contracts.flags import Route, load_contract
-from tests.contracts.records import EXAMPLE
+from tests.support.pipeline.records import EXAMPLE
 
 
 def accepts(route, model):

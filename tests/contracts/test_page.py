@@ -14,8 +14,8 @@ from contracts.changes import effect_of
 from contracts.checklist import RULES
 from contracts.flag_files import FlagFile
 from contracts.flags import load_contract
-from tests.contracts.records import EXAMPLE
-from tests.pages import docs
+from tests.support.pages import docs
+from tests.support.pipeline.records import EXAMPLE
 
 PAGE: Final = docs("flag-files", "flag-fields")
 

@@ -17,7 +17,7 @@ from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.schemas import event_schema, flag_file_schema
 from pipeline.decode.decoder import Decoder
-from tests.contracts.records import BOOK, CONTRACT, EXAMPLE, NOON, VALID, a_record
+from tests.support.pipeline.records import BOOK, CONTRACT, EXAMPLE, NOON, VALID, a_record
 
 OTHER: Final = load_contract("flag: {key: other, type: string, variations: {a: m, control: n}}", "other.yaml")
 BOTH: Final = ContractBook([CONTRACT, OTHER])

@@ -12,7 +12,7 @@ from pydantic_core import from_json
 from contracts.columns import Kind
 from contracts.events import MODELS
 from contracts.wire_forms import OddField, read_event
-from tests.contracts.records import VALID, value_of
+from tests.support.pipeline.records import VALID, value_of
 
 
 def read(kind: Kind, **changes: Any) -> tuple[dict[str, Any], list[str]]:

@@ -13,11 +13,11 @@ from pipeline.decode.decoder import Decoder
 from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
 from sinks.formats.segments import hashed, in_memory
-from tests.golden.records import CASES, EXAMPLE, GOLDEN, KINDS, PARTITION, expected, played
-from tests.properties.chain import Chain, close_whole, published
-from tests.properties.comparing import differences
-from tests.properties.events import HOUR
-from tests.properties.oracle import Oracle
+from tests.support.join.chain import Chain, close_whole, published
+from tests.support.join.comparing import differences
+from tests.support.join.events import HOUR
+from tests.support.join.golden_cases import CASES, EXAMPLE, GOLDEN, KINDS, PARTITION, expected, played
+from tests.support.join.oracle import Oracle
 
 _TABLES: Final = ("facts", "events", "unjoined")
 

@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment
+from operations.relay import relay as relay_module
+from tests.support.deployment.deployment import Deployment
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.relay.deployment import Relayed
 
 
 @pytest.fixture
@@ -30,3 +32,9 @@ def deployment(bootstrap: str, deploy: Callable[..., Deployment]) -> Deployment:
 def on_apache(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> Deployment:
     """Give a deployment on Apache Kafka."""
     return deploy(apache.bootstrap)
+
+
+@pytest.fixture
+def relayed(on_apache, monkeypatch):
+    monkeypatch.setattr(relay_module, "COMMIT_S", 0.3)
+    return Relayed(on_apache)

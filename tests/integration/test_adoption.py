@@ -16,11 +16,11 @@ from contracts.flags import ContractBook
 from operations.topics.checks import find_problems
 from pipeline.runtime.kafka.topics import out_of_range, topic_offsets
 from sinks.storage import open_storage
-from tests.brokers import ApacheKafka
-from tests.commands import environment
-from tests.integration.deployment import Deployment, exposure, outcome, pair
-from tests.sinks.searching import files_with
-from tests.waiting import until
+from tests.support.commands import environment
+from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.lake.searching import files_with
+from tests.support.waiting import until
 
 UNITS = [f"u{number}" for number in range(12)]
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from sinks.maintenance.compaction import FEWEST
-from tests.integration.deployment import Deployment, exposure, pair
+from tests.support.deployment.deployment import Deployment, exposure, pair
 
 
 def test_workers_and_commands_share_a_lake_in_a_bucket(

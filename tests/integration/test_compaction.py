@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from sinks.maintenance.compaction import FEWEST
-from tests.integration.deployment import Deployment, exposure, pair
+from tests.support.deployment.deployment import Deployment, exposure, pair
 
 
 def test_a_worker_merges_the_files_of_a_past_day(

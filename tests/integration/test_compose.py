@@ -18,9 +18,9 @@ import pytest
 import yaml
 
 from operations.demo.broker import free_port
-from tests.brokers import ApacheKafka, kafka_jars
-from tests.commands import run, running
-from tests.waiting import until
+from tests.support.commands import run, running
+from tests.support.kafka.brokers import ApacheKafka, kafka_jars
+from tests.support.waiting import until
 
 KAFKA_BIN: Final = {"/opt/kafka/bin/kafka-broker-api-versions.sh": "org.apache.kafka.tools.BrokerApiVersionsCommand"}
 INSIDE, HOST, CONTROLLER, WEB, PAGES = "19092", "9092", "9093", "6066", "8080"

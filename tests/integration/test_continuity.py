@@ -8,9 +8,9 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, exposure, guardrail, pair
-from tests.waiting import until
+from tests.support.deployment.deployment import Deployment, exposure, guardrail, pair
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.waiting import until
 
 FIX = "evidence topics adopt"
 

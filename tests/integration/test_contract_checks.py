@@ -7,8 +7,8 @@ from contracts.durations import parse_duration
 from contracts.flags import load_contract
 from pipeline.runtime.kafka.topics import create_topics
 from pipeline.runtime.settings import Settings
-from tests.brokers import ApacheKafka
-from tests.contracts.records import EXAMPLE
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.pipeline.records import EXAMPLE
 
 
 def test_topics_are_checked_against_the_windows_of_the_flag_files(

@@ -7,8 +7,8 @@ import signal
 from pathlib import Path
 
 from contracts.flags import load_contract
-from tests.integration.deployment import Deployment, RunningWorker, exposure
-from tests.pipeline import lab
+from tests.support.deployment.deployment import Deployment, RunningWorker, exposure
+from tests.support.pipeline import lab
 from unit_metrics.views import connect
 
 

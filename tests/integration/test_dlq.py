@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from tests.commands import environment
-from tests.integration.deployment import Deployment, exposure, outcome, pair
-from tests.pipeline import lab
+from tests.support.commands import environment
+from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.pipeline import lab
 
 Dlq = Callable[..., Any]
 

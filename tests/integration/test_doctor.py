@@ -12,9 +12,9 @@ from confluent_kafka.admin import AdminClient
 from operations.demo.traffic import Message, encode
 from operations.doctor.diagnosis import diagnose
 from operations.doctor.findings import Diagnosis
-from tests.brokers import PASSWORD, USERNAME, ApacheKafka
-from tests.integration.deployment import Deployment, pair
-from tests.operations.doctor.traffic import CONTRACT, healthy
+from tests.support.deployment.deployment import Deployment, pair
+from tests.support.doctor_traffic import CONTRACT, healthy
+from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka
 
 PARTITIONS: Final = 6
 SINGLE: Final = {"batch.num.messages": 1}  # for end offsets, the embedded broker counts a batch as one record

@@ -11,7 +11,7 @@ from contracts.dead_letters import REASONS
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
 from operations.demo.planted import generate
-from tests.integration.deployment import Deployment, exposure, outcome
+from tests.support.deployment.deployment import Deployment, exposure, outcome
 
 EVENTS, PARTITIONS = 2_000, 3
 

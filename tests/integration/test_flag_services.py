@@ -16,10 +16,10 @@ from operations.respond.services import flag_service
 from operations.respond.services.api import Api
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
-from tests.operations.respond import stand_ins
-from tests.pipeline.lab import FLAG
-from tests.signals.test_signal import SIGNAL
-from tests.waiting import until
+from tests.support.flag_services import sdks
+from tests.support.pipeline.lab import FLAG
+from tests.support.signals.example import SIGNAL
+from tests.support.waiting import until
 
 RULES = "  rollbackWhen:\n    unsafe: {guardrails: [unsafe_answer], confirmed: true}\n"
 
@@ -67,8 +67,8 @@ def roll_back(apache, deploy, monkeypatch):
     "name", ["featbit", "flagd", "flagsmith", "growthbook", "launchdarkly", "optimizely", "statsig", "unleash"]
 )
 def test_a_rollback_is_verified(name, roll_back, tmp_path):
-    with getattr(stand_ins, name)(tmp_path) as stand_in:
-        assert roll_back(name, stand_ins.KEY, stand_in) == ["changed", "rolled_back"]
+    with getattr(sdks, name)(tmp_path) as stand_in:
+        assert roll_back(name, sdks.KEY, stand_in) == ["changed", "rolled_back"]
 
 
 @pytest.mark.skipif("TEST_UNLEASH_URL" not in os.environ, reason="needs a real Unleash; see CONTRIBUTING.md")
@@ -76,18 +76,16 @@ def test_a_rollback_in_a_real_unleash_is_verified(roll_back):
     url, token, key = os.environ["TEST_UNLEASH_URL"], os.environ["TEST_UNLEASH_TOKEN"], f"flag-{uuid4().hex}"
     admin, flags = Api(url, {"Authorization": token}), "/api/admin/projects/default/features"
     admin.send("POST", flags, {"name": key})
-    admin.send("POST", f"{flags}/{key}/environments/production/strategies", stand_ins.UNLEASH_STRATEGY)
+    admin.send("POST", f"{flags}/{key}/environments/production/strategies", sdks.UNLEASH_STRATEGY)
     admin.send("POST", f"{flags}/{key}/environments/production/on")
     request = {"type": "backend", "tokenName": key, "environment": "production", "projects": ["default"]}
     sdk = Api(url, {"Authorization": json.loads(admin.send("POST", "/api/admin/api-tokens", request))["secret"]})
 
     def assign(user):
-        return stand_ins.assign_by_unleash(
-            {"version": 2, "features": [sdk.get(f"/api/client/features/{key}")]}, key, user
-        )
+        return sdks.assign_by_unleash({"version": 2, "features": [sdk.get(f"/api/client/features/{key}")]}, key, user)
 
     dry_run = Rollback(SIGNAL.model_copy(update={"flag_key": key, "time": Clock().now()}), "control", apply=False)
     for project, environment, problem in ("default", "prod", "no environment"), ("other", "production", "HTTP 404"):
         with pytest.raises(RollbackRefused, match=problem):
             flag_service("unleash", url=url, token=token, project=project, environment=environment).roll_back(dry_run)
-    assert roll_back("unleash", key, stand_ins.StandIn(url, assign, "default", token)) == ["changed", "rolled_back"]
+    assert roll_back("unleash", key, sdks.StandIn(url, assign, "default", token)) == ["changed", "rolled_back"]

@@ -4,8 +4,8 @@ import json
 from collections.abc import Callable
 
 from sinks.storage import open_storage
-from tests.integration.deployment import Deployment, exposure, outcome, pair
-from tests.sinks.searching import files_with
+from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.lake.searching import files_with
 
 
 def test_a_unit_is_forgotten_while_a_worker_runs(embedded: str, deploy: Callable[..., Deployment]) -> None:

@@ -18,10 +18,10 @@ from confluent_kafka.admin import (
 )
 
 from contracts.records import Record
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, pair
-from tests.pipeline.lab import NOON, arrived, exposure, outcome
-from tests.pipeline.read.batches import batch_of, sealed
+from tests.support.deployment.deployment import Deployment, pair
+from tests.support.kafka.batches import batch_of, sealed
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.pipeline.lab import NOON, arrived, exposure, outcome
 
 MB: Final = 1_000_000
 MICROSECONDS: Final = NOON  # as a record's time, which is in ms

@@ -1,4 +1,4 @@
-"""What commands print with --json keeps its fields; tests/released has those that need no Kafka."""
+"""What commands print with --json keeps its fields; tests/public_interface has those that need no Kafka."""
 
 import json
 import sys
@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from tests.commands import environment
-from tests.integration.deployment import Deployment, outcome, pair
-from tests.pipeline import lab
-from tests.released.interface import assert_fields_kept
+from tests.support.commands import environment
+from tests.support.deployment.deployment import Deployment, outcome, pair
+from tests.support.pipeline import lab
+from tests.support.released_interface import assert_fields_kept
 
 
 def test_json_output_keeps_its_fields(

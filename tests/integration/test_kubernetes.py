@@ -1,6 +1,5 @@
 """The manifests in deploy/kubernetes are valid, and their commands run."""
 
-import importlib
 import re
 import signal
 import subprocess
@@ -12,18 +11,17 @@ from typing import Any, Final
 
 import pytest
 import yaml
-from cloudcoil.resources import get_model
 
 from operations.demo.broker import free_port
 from operations.respond.metrics import PORT as RESPONDER_PORT
 from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
-from tests.brokers import ApacheKafka
-from tests.commands import environment, run, running
-from tests.waiting import until
+from tests.support.commands import environment, run, running
+from tests.support.deployment.kubernetes import assert_valid
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.waiting import until
 
 STARTED_S: Final = 120.0
-MODELS: Final = ("kubernetes.apps.v1", "keda.v1alpha1", "prometheus_operator.v1")
 
 
 @pytest.fixture(scope="module")
@@ -46,13 +44,6 @@ def resources(manifests: Path, kustomization: dict[str, Any]) -> dict[str, Any]:
 
 def documents(text: str) -> Iterator[dict[str, Any]]:
     yield from yaml.safe_load_all(text)
-
-
-def assert_valid(resource: dict[str, Any]) -> None:
-    """Compare with the schemas of Kubernetes, KEDA and the Prometheus operator; unknown fields are errors."""
-    for name in MODELS:
-        importlib.import_module(f"cloudcoil.models.{name}")
-    get_model(resource["kind"], api_version=resource["apiVersion"]).model_validate(resource, extra="forbid")
 
 
 def test_manifests_are_valid(resources: dict[str, Any]) -> None:

@@ -17,12 +17,12 @@ from contracts.dead_letters import DLQ_SUFFIX
 from operations.demo.broker import free_port
 from operations.status import look
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
-from tests.brokers import ApacheKafka
-from tests.chaos.fleet import Member, fleet_of
-from tests.conftest import missing
-from tests.integration.deployment import Deployment, exposure, guardrail, outcome, pair
-from tests.monitoring.dashboard import queries
-from tests.monitoring.prometheus import ALERTS, PrometheusMissing, Server, serving, sixty_times_faster
+from tests.support.chaos.fleet import Member, fleet_of
+from tests.support.deployment.dashboard import queries
+from tests.support.deployment.deployment import Deployment, exposure, guardrail, outcome, pair
+from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, Server, serving, sixty_times_faster
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.requirements import missing
 from unit_metrics.views import connect
 
 PAUSE_S: Final = 0.01  # between two units

@@ -8,8 +8,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.demo.broker import free_port
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, exposure, pair
+from tests.support.deployment.deployment import Deployment, exposure, pair
+from tests.support.kafka.brokers import ApacheKafka
 
 
 def test_a_worker_outlives_an_outage_of_the_broker(own_apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:

@@ -18,14 +18,14 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.times import format_time
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
-from tests.brokers import USERNAME
-from tests.commands import environment, running
-from tests.integration.deployment import Deployment, exposure, guardrail, pair
-from tests.integration.test_security import RIGHTS, _secure, allow
-from tests.operations.respond.doubles import webhook
-from tests.pipeline.lab import FLAG, NOON
-from tests.signals.test_signal import SIGNAL
-from tests.waiting import until
+from tests.support.commands import environment, running
+from tests.support.deployment.deployment import Deployment, exposure, guardrail, pair
+from tests.support.flag_services.apis import webhook
+from tests.support.kafka.brokers import USERNAME
+from tests.support.kafka.security import RIGHTS, allow, secure_settings
+from tests.support.pipeline.lab import FLAG, NOON
+from tests.support.signals.example import SIGNAL
+from tests.support.waiting import until
 
 RULES = "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 SOURCE = "events: [{kind: outcome, set: {event: ticket}, fields: {unitId: user, timestamp: at}}]"
@@ -61,7 +61,7 @@ class Company:
     def permitted(self, rights, **changes):
         """Return the deployment for a user who has exactly these rights."""
         secure = self.open.with_settings(
-            bootstrap_servers=self.apache.secure, **_secure(self.apache, "PLAIN"), **changes
+            bootstrap_servers=self.apache.secure, **secure_settings(self.apache, "PLAIN"), **changes
         )
         settings, topic, group = secure.settings, ResourceType.TOPIC, ResourceType.GROUP
         columns = [

@@ -15,8 +15,8 @@ from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER
 from contracts.placement import crc32_partition, murmur2_partition
 from contracts.times import format_time
 from operations.demo.traffic import Message
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, Letter, exposure, guardrail, outcome, pair
+from tests.support.deployment.deployment import Deployment, Letter, exposure, guardrail, outcome, pair
+from tests.support.kafka.brokers import ApacheKafka
 from unit_metrics.views import connect
 
 CODECS: Final = ("gzip", "snappy", "lz4", "zstd")

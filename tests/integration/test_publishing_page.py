@@ -16,10 +16,10 @@ from confluent_kafka import Consumer, Message, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.placement import murmur2_partition
-from tests.brokers import JAVA, ApacheKafka, BrokerMissing, kafka_jars
-from tests.contracts.records import VALID, a_record
-from tests.pages import ROOT, Terminal, blocks, docs, exchanges
-from tests.pipeline.decode.test_decode import decode, row
+from tests.support.kafka.brokers import JAVA, ApacheKafka, BrokerMissing, kafka_jars
+from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges
+from tests.support.pipeline.decoding import decode, row
+from tests.support.pipeline.records import VALID, a_record
 
 PARTITIONS: Final = 16
 WAIT_S: Final = 60.0

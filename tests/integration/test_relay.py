@@ -2,11 +2,8 @@
 
 import json
 import threading
-import time
 import urllib.request
-from contextlib import contextmanager
 
-import pytest
 import yaml
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
@@ -21,103 +18,16 @@ from operations.relay.retry import Retry, retire
 from operations.status import look
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import RELIABLE
-from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, read_relay_progress, relay_dead_letter_topic
+from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
-from tests.brokers import reserved_port
-from tests.commands import environment, running
-from tests.integration.test_kubernetes import assert_valid
-from tests.operations.relay.records import PROMPT, avro, ticket, ticket_schema
-from tests.operations.relay.registry_server import registry_server
-from tests.pages import ROOT, Terminal, blocks, docs, exchanges, rehearse
-from tests.waiting import until
-
-CALLS = """\
-events:
-  - kind: exposure
-    where: {type: call}
-    set: {event: called, flagKey: route, assignmentUnit: user}
-    fields: {unitId: user, variation: arm, timestamp: at}
-  - kind: outcome
-    where: {type: call}
-    set: {event: done, flagKey: route}
-    fields: {unitId: user, variation: arm, timestamp: at, resolved: ok}
-"""
-DAY_S = 86_400
-
-
-class Relayed:
-    """A deployment with source topics."""
-
-    def __init__(self, deployment):
-        self.deployment = deployment.with_settings(sources=deployment.home / "sources", session_timeout="6s")
-        self.settings = self.deployment.settings
-        self.settings.sources.mkdir()
-        self.admin = await_brokers(self.settings.librdkafka())
-
-    def source(self, name, text, partitions=3):
-        topic = f"{name}-{self.settings.group}"
-        if not offsets_of(self.admin, [topic]):
-            self.admin.create_topics([NewTopic(topic, partitions, 1)])[topic].result()
-        (self.settings.sources / f"{name}.yaml").write_text(f"topic: {topic}\n{text}")
-        return topic
-
-    def publish(self, topic, values, **configuration):
-        producer = self.deployment.producer(**configuration)
-        if configuration:
-            producer.init_transactions()
-            producer.begin_transaction()
-        for value in values:
-            producer.produce(topic, value if isinstance(value, bytes) else json.dumps(value))
-        if configuration:
-            producer.commit_transaction()
-        assert producer.flush(30) == 0
-
-    def read(self, name):
-        topic = offsets_of(self.admin, [name])[name]
-        return [*read_ranges(self.settings, {(name, number): range(end) for number, end in topic.end.items()})]
-
-    def units(self):
-        return {message.key().decode() for message in self.read(self.settings.outcomes_topic)}
-
-    def progress(self):
-        return read_relay_progress(self.admin, self.settings, Clock().now())
-
-    def relay_to_end(self):
-        relay = Relay(self.settings, threading.Event(), stop_at_end=True)
-        relay.run()
-        return relay.publisher.tallies
-
-    @contextmanager
-    def relaying(self, **changes):
-        stop = threading.Event()
-        relay = Relay(self.settings.model_copy(update=changes), stop)
-        thread = threading.Thread(target=relay.run)
-        thread.start()
-        try:
-            yield relay
-        finally:
-            stop.set()
-            thread.join()
-
-
-@pytest.fixture
-def relayed(on_apache, monkeypatch):
-    monkeypatch.setattr(relay_module, "COMMIT_S", 0.3)
-    return Relayed(on_apache)
-
-
-def call(number, days_ago=10.0, **changed):
-    arm = ("control", "candidate")[number % 2]
-    at = time.time() - days_ago * DAY_S
-    return {
-        "type": "call",
-        "user": f"u{number}",
-        "arm": arm,
-        "at": at,
-        "ok": number % 4 == 0,
-        "prompt": PROMPT,
-    } | changed
+from tests.support.commands import environment, running
+from tests.support.deployment.kubernetes import assert_valid
+from tests.support.kafka.brokers import reserved_port
+from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges, rehearse
+from tests.support.relay.deployment import CALLS, call
+from tests.support.relay.records import PROMPT, avro, ticket, ticket_schema
+from tests.support.relay.registry_server import registry_server
+from tests.support.waiting import until
 
 
 def test_a_record_counts_once_after_a_kill(relayed):

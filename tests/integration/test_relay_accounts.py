@@ -22,15 +22,14 @@ from pipeline.runtime.kafka.topics import offsets_of
 from readout.lake import observe
 from readout.readout import readout
 from readout.web.dead_letters import dead_letters_page
-from tests.commands import EVIDENCE, environment
-from tests.integration.test_relay import CALLS, call, relayed  # noqa: F401 - a fixture
-from tests.operations.relay.records import debezium
-from tests.pages import ROOT
-from tests.sinks.searching import plain
-from tests.waiting import until
+from tests.support.commands import EVIDENCE, environment
+from tests.support.lake.searching import plain
+from tests.support.pages import ROOT
+from tests.support.relay.deployment import CALLS, call
+from tests.support.relay.records import debezium
+from tests.support.waiting import until
 from unit_metrics.views import connect
 
-# ruff: noqa: F811 - the fixture
 FLAG = """\
 flag: {key: shop, type: string, variations: {control: a, candidate: b}}
 experiment:

@@ -17,9 +17,9 @@ from contracts.flags import Contract
 from operations.demo.traffic import Message
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
-from tests.benchmarks.releases.scenarios import scenario
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, RunningWorker
+from tests.support.deployment.deployment import Deployment, RunningWorker
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.readout.simulated_releases import scenario
 
 
 class KafkaWorker:

@@ -1,16 +1,14 @@
 """Encryption, authentication and rights: all clients use the same settings and need only the documented rights."""
 
-import re
 import ssl
 import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import pytest
 from confluent_kafka.admin import (
-    AclBinding,
     AclBindingFilter,
     AclOperation,
     AclPermissionType,
@@ -23,20 +21,11 @@ from contracts.errors import TlsFailure
 from pipeline.runtime.kafka.connection import tls_failure
 from pipeline.runtime.kafka.topics import await_brokers
 from pipeline.runtime.settings import Settings
-from tests import unsecured_token
-from tests.brokers import PASSWORD, USERNAME, ApacheKafka
-from tests.certificates import KEY_PASSWORD, make_certificates
-from tests.integration.deployment import Deployment, exposure, pair
-
-
-def _secure(broker: ApacheKafka, mechanism: str) -> dict[str, Any]:
-    return {
-        "kafka_security_protocol": "SASL_SSL",
-        "kafka_sasl_mechanism": mechanism,
-        "kafka_sasl_username": USERNAME,
-        "kafka_sasl_password": PASSWORD,
-        "kafka_ssl_ca": broker.certificates.ca,
-    }
+from tests.support.deployment.deployment import Deployment, exposure, pair
+from tests.support.kafka import unsecured_token
+from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka
+from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
+from tests.support.kafka.security import RIGHTS, allow, secure_settings
 
 
 def _mutual(broker: ApacheKafka) -> dict[str, Any]:
@@ -53,7 +42,7 @@ def _mutual(broker: ApacheKafka) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("address", "settings"),
     [
-        pytest.param("secure", lambda broker: _secure(broker, "SCRAM-SHA-256"), id="SASL_SSL"),
+        pytest.param("secure", lambda broker: secure_settings(broker, "SCRAM-SHA-256"), id="SASL_SSL"),
         pytest.param("mutual", _mutual, id="mutual TLS"),
     ],
 )
@@ -71,7 +60,7 @@ def test_facts_and_dead_letters_over_tls(
 
 
 def test_a_wrong_password_ends_the_worker_in_one_line(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
-    deployment = deploy(apache.secure, **_secure(apache, "PLAIN"))
+    deployment = deploy(apache.secure, **secure_settings(apache, "PLAIN"))
     ended = deployment.with_settings(kafka_sasl_password="wrong").evidence("worker")
     assert ended.returncode == 3
     assert ended.stderr.startswith("evidence: ")
@@ -85,11 +74,11 @@ def test_a_private_authority_is_accepted_with_the_defaults_of_python_3_13(
     context = ssl.create_default_context(cafile=apache.certificates.ca)
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     monkeypatch.setattr(ssl, "create_default_context", lambda **_: context)
-    assert tls_failure(Settings(bootstrap_servers=apache.secure, **_secure(apache, "PLAIN"))) is None
+    assert tls_failure(Settings(bootstrap_servers=apache.secure, **secure_settings(apache, "PLAIN"))) is None
 
 
 def test_both_clients_reject_another_authority_as_a_tls_failure(apache: ApacheKafka, tmp_path: Path) -> None:
-    fields = _secure(apache, "PLAIN") | {"kafka_ssl_ca": make_certificates(tmp_path).ca}
+    fields = secure_settings(apache, "PLAIN") | {"kafka_ssl_ca": make_certificates(tmp_path).ca}
     settings = Settings(bootstrap_servers=apache.secure, **fields)
     assert "the TLS handshake with" in str(tls_failure(settings))
     with pytest.raises(TlsFailure, match="certificate verify failed"):
@@ -121,7 +110,7 @@ def test_a_worker_outlives_its_token(apache: ApacheKafka, deploy: Callable[..., 
 @pytest.mark.parametrize(
     ("settings", "secret"),
     [
-        pytest.param(lambda broker: _secure(broker, "PLAIN"), PASSWORD, id="password"),
+        pytest.param(lambda broker: secure_settings(broker, "PLAIN"), PASSWORD, id="password"),
         pytest.param(_by_token, unsecured_token.unsecured_token(0)[:20], id="token"),
     ],
 )
@@ -137,27 +126,6 @@ def test_no_log_line_has_the_secret(
     assert [(fact["unit_id"], fact["outcomes"]) for fact in deployment.facts()] == [("u1", 1)]
     assert "SaslAuthenticateRequest" in ended.stderr, "the handshake is logged"
     assert secret not in ended.stderr
-
-
-SECURITY: Final = (Path(__file__).parents[2] / "docs" / "security.md").read_text()
-RIGHTS: Final = {
-    command: cells.split("|")
-    for command, cells in re.findall(r"^\| `evidence ([^`]+)` \|(.*)\|$", SECURITY, re.MULTILINE)
-}
-"""By command: the cells of its row in the table of permissions."""
-
-
-def allow(broker: ApacheKafka, kind: ResourceType, name: str, operations: str) -> None:
-    """Give the user these rights on a topic or group, and no others."""
-    names = [re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name).upper() for name in re.findall(r"\w+", operations)]
-    wanted = [(USERNAME, AclOperation[name]) for name in names]
-    rules = [
-        AclBinding(kind, name, ResourcePatternType.LITERAL, f"User:{user}", "*", operation, AclPermissionType.ALLOW)
-        for user, operation in [*wanted, ("nobody", AclOperation.READ)]  # without a rule it would be open to everyone
-    ]
-    client = AdminClient({"bootstrap.servers": broker.bootstrap})
-    for answer in client.create_acls(rules).values():
-        answer.result()
 
 
 def revoke(broker: ApacheKafka, kind: ResourceType, name: str) -> None:
@@ -179,7 +147,7 @@ def test_a_revoked_right_ends_the_worker_in_one_line(
     allow(apache, ResourceType.TOPIC, topic, RIGHTS["worker"][0])
     allow(apache, ResourceType.GROUP, group, RIGHTS["worker"][3])
     secure = deployment.with_settings(
-        bootstrap_servers=apache.secure, **_secure(apache, "PLAIN"), checkpoint_interval="1s"
+        bootstrap_servers=apache.secure, **secure_settings(apache, "PLAIN"), checkpoint_interval="1s"
     )
     kind, name = (ResourceType.TOPIC, topic) if revoked == "topic" else (ResourceType.GROUP, group)
     with secure.worker() as worker:

@@ -10,10 +10,10 @@ from pipeline.runtime.clock import Clock
 from pipeline.signal_publisher import SignalPublisher
 from signals.store import SignalStore
 from sinks.storage import open_storage
-from tests.integration.deployment import Deployment, exposure, guardrail
-from tests.memory_storage import MemoryStorage
-from tests.pipeline.lab import FLAG, arrived, contract
-from tests.signals.test_signal import SIGNAL
+from tests.support.deployment.deployment import Deployment, exposure, guardrail
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import FLAG, arrived, contract
+from tests.support.signals.example import SIGNAL
 
 RULES = "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 

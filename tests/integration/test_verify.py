@@ -17,8 +17,8 @@ from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
 from operations.demo.planted import generate
 from pipeline.runtime.kafka.topics import await_brokers
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, exposure, outcome, pair
+from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
+from tests.support.kafka.brokers import ApacheKafka
 
 EVENTS, PARTITIONS = 2_000, 3
 

@@ -11,8 +11,8 @@ import pytest
 
 from contracts.placement import murmur2_partition
 from operations.demo.traffic import Message
-from tests.integration.deployment import Deployment, exposure, outcome
-from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, METRIC, insight
+from tests.support.deployment.deployment import Deployment, exposure, outcome
+from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, insight
 
 PARTITIONS: Final = 2
 CLOUD: Final = "CloudEvent in binary mode"

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from operations.demo.traffic import Message
-from tests.brokers import ApacheKafka
-from tests.integration.deployment import Deployment, RunningWorker, pair
+from tests.support.deployment.deployment import Deployment, RunningWorker, pair
+from tests.support.kafka.brokers import ApacheKafka
 
 PAUSE_S = 0.01  # between two units
 UNITS_PER_HOUR = 20  # of event time: windows close all the time, once some seconds have passed

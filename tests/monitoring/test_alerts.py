@@ -11,9 +11,9 @@ from operations.relay.metrics import RELAY_METRICS
 from operations.respond.metrics import RESPONDER_METRICS
 from pipeline.telemetry.metrics import METRICS
 from readout.web.manual import manual_page
-from tests.conftest import missing
-from tests.monitoring.prometheus import ALERTS, PrometheusMissing, promtool, sixty_times_faster
-from tests.pages import docs
+from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, promtool, sixty_times_faster
+from tests.support.pages import docs
+from tests.support.requirements import missing
 
 CASES: Final = [Path(__file__).with_name(name) for name in ("alerts.yml", "silence.yml")]
 SERVER: Final = '{{ or $externalLabels.evidence_url "http://localhost:8080" }}'

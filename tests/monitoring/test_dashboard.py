@@ -10,7 +10,7 @@ from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
 from pipeline.telemetry.metrics import METRICS
-from tests.monitoring.dashboard import FILE, panels, queries
+from tests.support.deployment.dashboard import FILE, panels, queries
 
 
 def test_the_dashboard_follows_the_schema_of_grafana() -> None:

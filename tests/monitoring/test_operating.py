@@ -17,8 +17,8 @@ from pipeline.runtime.settings import describe
 from pipeline.telemetry.metrics import METRICS
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.brokers import ApacheKafka
-from tests.pages import README, ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.pages import README, ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
 
 PAGE: Final = docs("operating", "alerts", "dead-letters", "deploying", "settings", "metrics", "security", "buckets")
 PUBLISHING: Final = docs("publishing")

@@ -21,10 +21,10 @@ from signals.rules.detector import WAITED, TimeRange
 from signals.rules.episodes import episodes
 from signals.rules.kinds import KINDS, detectors_of
 from sinks.committing.lineage import newest_manifests
-from tests.one_meaning import model
-from tests.one_meaning.drawing import END, HOUR, VARIATIONS, Drawn, draw_metrics
-from tests.one_meaning.model import Model
-from tests.readout.releases import BEGIN, row
+from tests.support.metrics import model
+from tests.support.metrics.model import Model
+from tests.support.metrics.strategies import END, HOUR, VARIATIONS, Drawn, draw_metrics
+from tests.support.readout.releases import BEGIN, row
 from unit_metrics.views import connect
 from unit_metrics.warehouse.observations import add_table_rows
 

@@ -6,7 +6,7 @@ from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
 from signals.backtest import read_history
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
-from tests.readout.releases import BEGIN, MINUTE, Play, metric
+from tests.support.readout.releases import BEGIN, MINUTE, Play, metric
 
 OUTCOMES = [
     ("updated", None, "a", {"v": 1_000}),

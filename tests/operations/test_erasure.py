@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from operations.dead_letters.replay import ReplayLedger
 from operations.erasure import Erased, Erasure
-from tests.operations.topics.world import Killed, World
-from tests.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
+from tests.support.kafka.memory_cluster import Killed, World
+from tests.support.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
 
 
 @pytest.fixture(autouse=True)

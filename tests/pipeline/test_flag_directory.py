@@ -10,7 +10,7 @@ import pytest
 
 from contracts.errors import ContractError, SettingsError
 from pipeline.flag_directory import Sources, flag_files
-from tests.pipeline.lab import FLAG
+from tests.support.pipeline.lab import FLAG
 
 OTHER: Final = FLAG.replace("key: route\n", "key: other\n").replace("key: route_test", "key: other_test")
 

@@ -9,8 +9,8 @@ from contracts.errors import ContractError, DamagedFile, StorageUnavailable
 from contracts.flags import ContractBook
 from pipeline.flags_in_use import FlagsInUse, known_flags
 from sinks.committing.contract_store import ContractStore
-from tests.memory_storage import MemoryStorage
-from tests.pipeline.lab import FLAG, NOON
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import FLAG, NOON
 
 OTHER = FLAG.replace("key: route\n", "key: other\n").replace("key: route_test", "key: other_test")
 TWELVE = FLAG.replace("24h", "12h")

@@ -15,9 +15,9 @@ from pipeline.runtime.kafka.fetch import Fetch
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import BufferLimits
-from tests.pipeline.lab import FLAG, NOON, TOPICS, Lab, contract, outcome
-from tests.pipeline.read.batches import batch_of, values
-from tests.pipeline.telemetry.looks import worker
+from tests.support.kafka.batches import batch_of, values
+from tests.support.pipeline.lab import FLAG, NOON, TOPICS, Lab, contract, outcome
+from tests.support.pipeline.worker_states import worker
 
 
 def intake_of(lab: Lab) -> tuple[Intake, OwnedPartition]:

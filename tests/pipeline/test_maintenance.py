@@ -10,9 +10,9 @@ from pipeline.telemetry.metrics import Metrics
 from pipeline.write import staging
 from sinks.committing import archives
 from sinks.committing.lineage import open_lake
-from tests.operations.audit.auditing import audited
-from tests.pipeline.lab import TOPICS, Lab, exposure
-from tests.pipeline.telemetry.looks import worker
+from tests.support.lake.auditing import audited
+from tests.support.pipeline.lab import TOPICS, Lab, exposure
+from tests.support.pipeline.worker_states import worker
 
 
 def failures(metrics, step) -> float:

@@ -15,8 +15,8 @@ from pipeline.partition import PartitionOptions
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from pipeline.write.dead_letters import DeadLetters
-from tests.memory_storage import MemoryStorage
-from tests.pipeline.lab import TOPICS
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import TOPICS
 
 
 @pytest.mark.asyncio

@@ -13,7 +13,7 @@ from pipeline.partition import Partition, PartitionOptions
 from pipeline.runtime.kafka.fetch import FetchPart
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.dead_letters import DeadLetters
-from tests.pipeline.lab import FLAG, HOUR, NOON, TOPICS, arrived, contract, exposure, new_partition, outcome
+from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, arrived, contract, exposure, new_partition, outcome
 
 PARTITIONS: Final = 4
 HERE: Final = 1

@@ -6,7 +6,7 @@ import pytest
 
 from contracts.times import LATEST, record_time
 from pipeline.runtime.kafka.fetch import FetchPart
-from tests.pipeline.lab import NOON, Lab, arrived, exposure, outcome
+from tests.support.pipeline.lab import NOON, Lab, arrived, exposure, outcome
 
 MICROSECONDS: Final = NOON  # a wrong unit: milliseconds are expected
 TIMES: Final = (-(2**63), -1, 0, MICROSECONDS, 10**16, 2**63 - 1)

@@ -14,13 +14,13 @@ from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.signal import Signal
 from signals.store import SignalStore
-from tests.contracts.records import a_record
-from tests.integration.deployment import guardrail
-from tests.memory_reader import MemoryReader
-from tests.memory_storage import MemoryStorage
-from tests.pipeline.lab import FLAG, NOON
-from tests.threads import race
-from tests.waiting import until
+from tests.support.deployment.deployment import guardrail
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import FLAG, NOON
+from tests.support.pipeline.records import a_record
+from tests.support.threads import race
+from tests.support.waiting import until
 
 BOOK = ContractBook([load_contract(FLAG + "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n", "route.yaml")])
 

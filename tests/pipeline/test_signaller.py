@@ -12,9 +12,9 @@ from pipeline.signaller import Signaller
 from signals.rule_progress import read_progress
 from signals.rules.segment_harm import SegmentHarm
 from signals.store import SignalStore
-from tests.signals.lakes import PARTITIONS, Lake
-from tests.signals.test_episodes import FALLBACKS, during
-from tests.signals.traffic import MINUTE, START, contract_with, traffic
+from tests.support.signals.lakes import PARTITIONS, Lake
+from tests.support.signals.rules import FALLBACKS, during
+from tests.support.signals.traffic import MINUTE, START, contract_with, traffic
 
 CONTRACT = contract_with(f"{FALLBACKS}\nharm: {{attribute: plan, segments: [team], metric: resolved, worseBy: 0.05}}")
 IDLE = load_contract(CONTRACT.text.replace(CONTRACT.flag_key, "idle"), "idle.yaml")

@@ -6,7 +6,7 @@ import pytest
 
 from pipeline.triggers import close_is_due, rows_due
 from sinks.committing.manifest import Horizon, Manifest, SegmentRef, TopicState
-from tests.pipeline.lab import HOUR, NOON
+from tests.support.pipeline.lab import HOUR, NOON
 
 SECOND: Final = 1_000_000
 

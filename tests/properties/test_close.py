@@ -7,13 +7,13 @@ from tempfile import TemporaryDirectory
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.properties.chain import close_whole, published, rows_of, waiting
-from tests.properties.comparing import differences, fates
-from tests.properties.flags import GROWING
-from tests.properties.oracle import Rows
-from tests.properties.running import disagreements, new_chain, oracle_rows, with_last_close, with_one_unmatched_reason
-from tests.properties.simulate import stream
-from tests.properties.streams import (
+from tests.support.join.chain import close_whole, published, rows_of, waiting
+from tests.support.join.comparing import differences, fates
+from tests.support.join.flags import GROWING
+from tests.support.join.oracle import Rows
+from tests.support.join.running import disagreements, new_chain, oracle_rows, with_last_close, with_one_unmatched_reason
+from tests.support.join.simulate import stream
+from tests.support.join.streams import (
     Arrive,
     Checkpoint,
     Choices,
@@ -107,7 +107,7 @@ def test_the_close_reads_files_as_it_reads_tables(steps: list[Step]) -> None:
 @SOME
 @given(st.integers(0, 2**32))
 def test_the_close_equals_the_oracle_with_many_units(seed: int) -> None:
-    """Units of a partition are independent. To reduce a failure, run `tests.properties.simulate`."""
+    """Units of a partition are independent. To reduce a failure, run `tests.support.join.simulate`."""
     _, steps, used, seen_as = stream(seed)
     assert not disagreements(steps, used, seen_as=seen_as)
 

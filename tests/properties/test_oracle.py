@@ -6,11 +6,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from operations.audit.join import join
-from tests.properties.comparing import TABLES, differences, fates, without_offsets
-from tests.properties.flags import CONTRACTS, GROWING
-from tests.properties.oracle import Rows
-from tests.properties.running import PARTITION, new_oracle, oracle_rows, with_last_close
-from tests.properties.streams import (
+from tests.support.join.comparing import TABLES, differences, fates, without_offsets
+from tests.support.join.flags import CONTRACTS, GROWING
+from tests.support.join.oracle import Rows
+from tests.support.join.running import PARTITION, new_oracle, oracle_rows, with_last_close
+from tests.support.join.streams import (
     Arrive,
     Choices,
     Close,

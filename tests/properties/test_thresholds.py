@@ -15,9 +15,9 @@ from sinks.committing.lineage import open_lake
 from sinks.maintenance.forgetting import Forgetter
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
-from tests.operations.audit.auditing import audited
-from tests.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
-from tests.properties.thresholds import shrink
+from tests.support.join.thresholds import shrink
+from tests.support.lake.auditing import audited
+from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
 from unit_metrics.views import connect
 
 SEEDS = range(*map(int, os.environ.get("THRESHOLD_SEEDS", "0,3").split(",")))

@@ -5,7 +5,7 @@ from functools import partial
 import numpy as np
 import pytest
 
-from tests.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
+from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
 
 SECOND = MINUTE / 60
 TOTAL = COST | {"aggregate": "sum", "margin": "30%"}

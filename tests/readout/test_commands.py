@@ -22,11 +22,11 @@ from readout.terminal import rendered
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import open_storage
-from tests.commands import run
-from tests.readout.lakes import experiment, written
-from tests.released.interface import assert_fields_kept
-from tests.served import served
-from tests.signals.test_signal import SIGNAL
+from tests.support.commands import run
+from tests.support.readout.lakes import experiment, written
+from tests.support.released_interface import assert_fields_kept
+from tests.support.signals.example import SIGNAL
+from tests.support.web_server import served
 
 
 @pytest.fixture(scope="module")

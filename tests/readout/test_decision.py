@@ -9,21 +9,12 @@ from readout import words
 from readout.checks import graded, refused_unequally
 from readout.observed import NOTHING, Calls, Coverage, Losses, Segment, SignalSeen
 from readout.readout import readout
-from tests.readout.lakes import BEGIN
-from tests.readout.observations import observation, with_metric, with_trial
-from tests.readout.releases import row
+from tests.support.readout.lakes import BEGIN
+from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric, with_trial
+from tests.support.readout.releases import row
 from unit_metrics.population.cohort import Both
 
-BETTER, WORSE, EQUAL = {"solved": 0.7}, {"solved": 0.5}, {}
 SIGNAL = SignalSeen("abcdef0123", BEGIN, "candidate", "severe", "Fallbacks", holds=True)
-
-
-def in_state(state, candidate, *, units=100_000, calls=None, **more):
-    phase = state if state in {"internal", "canary"} else "ab"
-    later = "" if state == phase else f", {{state: {state}, from: 2026-06-17T00:00:00Z}}"
-    states = f"  states: [{{state: {phase}, from: 2026-06-08T00:00:00Z}}{later}]\n"
-    observed = replace(observation({"candidate": candidate}, units=units, more=states, **more), phase=phase)
-    return with_trial(observed, calls=calls or Calls())
 
 
 def steps(observed):

@@ -10,7 +10,7 @@ from readout.gate.intervals import bound
 from readout.gate.results import judge, record_result
 from readout.gate.scores import PairedScore
 from readout.web.page import page
-from tests.readout.releases import Play, at, said
+from tests.support.readout.releases import Play, at, said
 
 GATE = {"correct": {"goal": "increase", "margin": 0.05}}
 

@@ -9,8 +9,8 @@ from readout import words
 from readout.lake import observe
 from readout.observed import Sample, Segment
 from readout.readout import readout
-from tests.readout.observations import observation
-from tests.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
+from tests.support.readout.observations import observation
+from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 from unit_metrics.population.cohort import Both
 
 FAILED = {"failed": True}

@@ -5,7 +5,7 @@ import re
 from msgspec import inspect
 
 from readout.result import FullReadout
-from tests.pages import docs
+from tests.support.pages import docs
 
 
 def names_of(described):

@@ -6,9 +6,9 @@ import pytest
 from contracts.errors import ContractError
 from readout.unit.path import path_of
 from sinks.maintenance.forgetting import Forgetter
-from tests.operations.audit.auditing import audited
-from tests.readout.releases import MINUTE, SOLVED, Play, metric, row
-from tests.sinks.searching import files_with
+from tests.support.lake.auditing import audited
+from tests.support.lake.searching import files_with
+from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row
 from unit_metrics.unit_values.observations import IGNORED
 from unit_metrics.unit_values.observing import observe_metric
 

@@ -2,9 +2,8 @@
 
 import pytest
 
-from tests.readout.releases import COST, MINUTE, SOLVED, Play, metric, row, said
-from tests.readout.test_proofs import better, guarded
-from tests.readout.test_uneven_traffic import UNSAFE, check
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, metric, row, said
+from tests.support.readout.scenarios import UNSAFE, better, check, guarded
 
 RETRIES = metric(None, "mean", "count", "decrease", event="retry", missing=0)
 USAGE = metric("usd", "mean", "sum", "decrease", event="usage")

@@ -10,8 +10,8 @@ from contracts.flags import load_contract
 from readout.lake import observe
 from readout.readout import readout
 from readout.reasons import reasons
-from tests.pipeline.lab import Lab
-from tests.readout.lakes import BEGIN, joined
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.lakes import BEGIN, joined
 
 HEAD = """\
 flag:

@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 
 from contracts.flags import load_contract
-from tests.pipeline.lab import Lab
-from tests.readout.lakes import BEGIN, FLAG, joined
-from tests.served import overview
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.lakes import BEGIN, FLAG, joined
+from tests.support.web_server import overview
 
 
 @pytest.mark.parametrize(("too_large", "of_eight"), [(1e300, 2), (1.7e308, 8)])

@@ -13,7 +13,7 @@ from readout.saved import read_saved, text_to_save
 from readout.web.links import with_links
 from readout.web.page import page
 from readout.web.plots import ReleasePlots
-from tests.readout.releases import MINUTE, SOLVED, Play, at, metric, row
+from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row
 
 LATENCY = metric("latencyMs", "quantile", "each", "decrease", quantile=0.95)
 ACTIONS = {"immediate": "serve <control>", "scoped": "exclude it"}

@@ -13,9 +13,9 @@ from contracts.flags import load_contract
 from contracts.margins import Margin
 from readout.plan import Design, Figures, Yield, plan, smallest_change, units_to_show
 from readout.statistics import Level
-from tests.commands import run
-from tests.contracts.records import CONTRACT, EXAMPLE
-from tests.readout.lakes import FLAG, experiment, written
+from tests.support.commands import run
+from tests.support.pipeline.records import CONTRACT, EXAMPLE
+from tests.support.readout.lakes import FLAG, experiment, written
 
 DESIGN = Design("proportion", Level(0.01, tuned_to=4_000))
 CORRECTED = Arm(0, 0.114, 0.101)

@@ -4,21 +4,12 @@ import pytest
 
 from contracts.times import to_microseconds
 from signals.store import Acknowledgement, SignalStore
-from tests.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said, status
-from tests.signals.test_signal import SIGNAL
+from tests.support.readout.releases import MINUTE, Play, at, metric, row, said, status
+from tests.support.readout.scenarios import better, guarded
+from tests.support.signals.example import SIGNAL
 
 REFUNDED = metric(None, "proportion", "happened", "decrease", event="refund", margin=0.1)
 BY_CUSTOMER = REFUNDED | {"unit": "customer_id", "window": "2d"}
-
-
-def guarded(root, **metrics):
-    return Play(root, metrics={"solved": SOLVED, "cost": COST, **metrics}, guardrailMetrics=["cost", *metrics])
-
-
-def better(play, days=5, count=2_000):
-    """Yield the time, ID and variation of units, and the chance that each is solved."""
-    for day, unit, variation in play.units(0, days, count):
-        yield day, unit, variation, 0.7 if variation == "candidate" else 0.5
 
 
 def test_attributes_that_differ_at_entry_break_the_assignment(tmp_path):

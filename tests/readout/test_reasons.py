@@ -9,7 +9,7 @@ from readout.format import change, interval
 from readout.terminal import rendered
 from readout.web.page import page
 from readout.words import margins, unknowns
-from tests.readout.observations import a_readout
+from tests.support.readout.observations import a_readout
 
 
 def on_terminal(found, width=120):

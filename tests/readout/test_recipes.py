@@ -1,16 +1,16 @@
 """The code and the flag files of docs/recipes.md work together, from the client to the readout."""
 
 import re
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from contracts.yaml_lines import read_yaml
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
-from tests.readout.releases import SOLVED, Play, at, metric, row
+from tests.support import ROOT
+from tests.support.readout.releases import SOLVED, Play, at, metric, row
 
-PAGE = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text()
+PAGE = (ROOT / "docs" / "recipes.md").read_text()
 SECTIONS = dict(section.split("\n", 1) for section in PAGE.split("\n## ")[1:])
 MEASURED = {
     name: metric(field, "mean", "sum", "decrease", event="ai_model_call", margin="200%")

@@ -13,7 +13,7 @@ from sinks.committing.commit import recover
 from sinks.committing.contract_store import ContractStore, Release
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
-from tests.readout.lakes import BEGIN, FLAG, experiment, written
+from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 from unit_metrics.views import connect
 
 ADDED = "    answers: {event: done, kind: mean, aggregate: count, window: 1h, goal: increase}\n  primaryMetric"

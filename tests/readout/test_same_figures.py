@@ -9,7 +9,7 @@ from msgspec import to_builtins
 from readout.lake import observe
 from readout.readout import readout
 from readout.saved import read_saved, text_to_save
-from tests.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split
 
 METRICS = {
     "solved": SOLVED,

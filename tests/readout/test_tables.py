@@ -11,8 +11,8 @@ from obstore.store import from_url
 
 from readout.lake import observe
 from readout.readout import readout
-from tests.pages import blocks, docs
-from tests.readout.lakes import BEGIN, FLAG, experiment, written
+from tests.support.pages import blocks, docs
+from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 
 REFUNDS = (
     "{table: refunds.csv, columns: {unit: conversation, time: refunded at, value: amount}, kind: mean, aggregate: sum, "

@@ -2,14 +2,12 @@
 
 import re
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 
 from readout import thresholds
 from readout.objections import CAUSES
-
-ROOT = Path(__file__).parents[2]
+from tests.support import ROOT
 
 
 def as_number(text):

@@ -11,7 +11,7 @@ from msgspec import to_builtins
 from contracts.errors import UnknownFlag
 from readout.lake import observe
 from readout.readout import readout
-from tests.readout.lakes import BEGIN, FLAG, Unit, experiment, written
+from tests.support.readout.lakes import BEGIN, FLAG, Unit, experiment, written
 
 DAY = 24 * 60
 

@@ -9,19 +9,11 @@ from contracts.comparison import Arm
 from readout import words
 from readout.readout import readout
 from sinks.imports import ImportFindings
-from tests.readout.observations import observation, with_metric
-from tests.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
-from tests.readout.test_decision import BETTER, EQUAL, WORSE, in_state
-from tests.readout.test_proofs import better, guarded
+from tests.support.readout.observations import BETTER, EQUAL, WORSE, in_state, observation, with_metric
+from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, metric, row, said, status
+from tests.support.readout.scenarios import UNSAFE, better, check, guarded
 
-UNSAFE = {"guardrail": "unsafe", "kind": "proportion", "aggregate": "any", "missing": 0, "window": "1h"}
 UNSAFE |= {"goal": "decrease", "margin": 0.05}
-
-
-def check(play, day, unit, variation, *, is_unsafe):
-    play.send(
-        "guardrails", day, unit, variation, event="review", guardrail="unsafe", value=bool(is_unsafe), severity="info"
-    )
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from readout.lake import observe
-from tests.readout.lakes import BEGIN, FLAG, experiment, written
+from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 
 
 def test_a_readout_of_outcomes_without_a_flag_is_that_of_outcomes_with_it(tmp_path):

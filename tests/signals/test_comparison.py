@@ -22,8 +22,8 @@ from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.pipeline import lab
-from tests.signals.traffic import START, contract_with, events
+from tests.support.pipeline import lab
+from tests.support.signals.traffic import START, contract_with, events
 from unit_metrics.unit_values.observations import ANY_VARIATION, EXPOSED, Observations, together
 from unit_metrics.unit_values.timeline import Timeline
 from unit_metrics.views import connect

@@ -7,21 +7,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from tests.signals.test_rules import raised, signals_of
-from tests.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
+from tests.support.signals.rules import FALLBACKS, during, raised, signals_of
+from tests.support.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
 
-FALLBACKS = "fallbacks: {above: 0.05, window: 15m, minimumUnits: 200}"
 SILENCE = "silence: {for: 10m}"
-
-
-def during(*spans: tuple[int, int], share: float = 0.3) -> Any:
-    """Return shares that harm the candidate in these minutes."""
-
-    def shares(minute: Any, variation: Any) -> Any:
-        is_harmful = np.any([(minute >= begin) & (minute < end) for begin, end in spans], axis=0)
-        return np.where(is_harmful & (variation == "candidate"), share, 0.03)
-
-    return shares
 
 
 def rolled_back(found: pa.Table, begin: int, end: int) -> pa.Table:

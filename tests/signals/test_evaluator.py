@@ -15,9 +15,9 @@ from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
-from tests.signals.lakes import PARTITIONS, Lake
-from tests.signals.test_rules import HARM, RULES, harmful
-from tests.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
+from tests.support.signals.lakes import PARTITIONS, Lake
+from tests.support.signals.rules import HARM, RULES, harmful
+from tests.support.signals.traffic import MINUTE, START, contract_with, events, published_late, traffic
 
 END = START + 46 * MINUTE
 CONTRACT = contract_with("\n".join(line for line in RULES.splitlines() if "cost" not in line))

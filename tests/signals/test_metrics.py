@@ -11,7 +11,7 @@ from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
-from tests.signals.traffic import START, contract_with, events
+from tests.support.signals.traffic import START, contract_with, events
 
 SECOND = MINUTE // 60
 UNITS = np.arange(2_400)

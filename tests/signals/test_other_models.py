@@ -6,8 +6,8 @@ import pytest
 
 from contracts.flags import load_contract
 from signals.rules.kinds import detectors_of
-from tests.signals.test_rules import signals_of
-from tests.signals.traffic import MINUTE, START, contract_with, events
+from tests.support.signals.rules import signals_of
+from tests.support.signals.traffic import MINUTE, START, contract_with, events
 
 CONTRACT = contract_with("fallbacks: {above: 0.05, window: 15m}")
 LISTED = load_contract(CONTRACT.text.replace("support_model_b", "support_model_b\n      models: [o3]"), "flag.yaml")

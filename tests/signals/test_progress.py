@@ -3,7 +3,7 @@
 from contracts.records import TopicOffsets
 from signals.evaluation.progress import Progress
 from sinks.committing.manifest import Manifest
-from tests.pipeline.lab import TOPICS, new_partition
+from tests.support.pipeline.lab import TOPICS, new_partition
 
 SECOND = 1_000_000
 

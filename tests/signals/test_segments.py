@@ -13,7 +13,7 @@ from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
 from signals.rules.segment_harm import LOOK
 from signals.signal import Scope, Signal
-from tests.readout.lakes import BEGIN, FLAG, Unit, experiment, written
+from tests.support.readout.lakes import BEGIN, FLAG, Unit, experiment, written
 from unit_metrics.unit_values.observations import EXPOSED, Observations, together
 
 RULES = """\

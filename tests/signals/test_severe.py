@@ -12,8 +12,8 @@ from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.operations.dead_letters.test_output import printed
-from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
+from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
+from tests.support.terminal import printed
 from unit_metrics.views import connect
 
 RULES = "  rollbackWhen:\n    unsafe: {guardrails: [unsafe_answer], confirmed: true}\n"

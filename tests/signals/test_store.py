@@ -1,8 +1,8 @@
 """Rollback signals in the lake: each is stored once, and is unsent until a broker has acknowledged it."""
 
 from signals.store import Acknowledgement, SignalStore
-from tests.memory_storage import MemoryStorage
-from tests.signals.test_signal import SIGNAL
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.signals.example import SIGNAL
 
 HOUR = 3_600_000_000
 

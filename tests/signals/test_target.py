@@ -7,7 +7,7 @@ from contracts.flags import load_contract
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import episodes
 from signals.rules.kinds import detectors_of
-from tests.signals.traffic import MINUTE, START, contract_with, traffic
+from tests.support.signals.traffic import MINUTE, START, contract_with, traffic
 
 FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, minimumUnits: 100}")
 

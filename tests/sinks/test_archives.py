@@ -8,8 +8,8 @@ from sinks.committing.archives import LISTED, archived, closes, removals, table_
 from sinks.committing.archives import ranges as ranges_of
 from sinks.committing.manifest import ArchiveRef, Close, FileRef, Manifest, Range, Removal
 from sinks.formats.parquet import write_parquet
-from tests.memory_storage import MemoryStorage
-from tests.sinks.rows import manifest, stamp, topic
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import manifest, stamp, topic
 
 FILES, CLOSES, RANGES = LISTED["files"], LISTED["closes"], LISTED["undelivered"]
 

@@ -21,10 +21,10 @@ from sinks.committing.lineage import open_lake
 from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
 from sinks.storage.file_cache import IN_USE_S, FileCache, cache_of
-from tests.faulty_store import FaultyStore, faulty_store
-from tests.pipeline.lab import Lab, exposure
-from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
-from tests.threads import race
+from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
+from tests.support.lake.faulty_store import FaultyStore, faulty_store
+from tests.support.pipeline.lab import Lab, exposure
+from tests.support.threads import race
 from unit_metrics.views import connect
 
 

@@ -18,10 +18,10 @@ from sinks.committing.manifest import LINGER, FileRef, Horizon
 from sinks.formats.tables import ORDERS, TABLES
 from sinks.maintenance.compaction import FEWEST, TARGET, decided_through, groups_to_merge
 from sinks.maintenance.rewriting import steps
-from tests.operations.audit.auditing import audited
-from tests.pipeline.lab import Lab
-from tests.sinks.compacting import Died, all_rows, assert_published, dying, lab_with_small_files
-from tests.sinks.rows import DAY, manifest
+from tests.support.lake.auditing import audited
+from tests.support.lake.compacting import Died, all_rows, assert_published, dying, lab_with_small_files
+from tests.support.lake.rows import DAY, manifest
+from tests.support.pipeline.lab import Lab
 
 MONTH = 30 * DAY
 KIB = 1 << 10

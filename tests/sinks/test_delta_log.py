@@ -21,8 +21,8 @@ from sinks.maintenance.delta_log import LogChange, update_logs
 from sinks.maintenance.forgetting import Forgetter
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import open_storage
-from tests.pipeline.lab import NOON, Lab, outcome
-from tests.sinks.compacting import compact_lake, copy_lake, lab_with_small_files
+from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
+from tests.support.pipeline.lab import NOON, Lab, outcome
 from unit_metrics.views import reading
 
 OPTIONS: Final = {"allow_http": "true"}

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from sinks.extras import remedy
-from tests.pages import ROOT
+from tests.support.pages import ROOT
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 from sinks.storage.file_cache import UNLISTED_S, FileCache, cache_of, sharing_environment
-from tests.threads import race
+from tests.support.threads import race
 
 
 def test_threads_add_and_read_the_same_files():

@@ -11,10 +11,10 @@ from operations.local_worker import LocalWorker
 from sinks.committing.commit import recover
 from sinks.maintenance.forgetting import Forgetter, RowsOfUnits
 from sinks.maintenance.rewriting import steps
-from tests.operations.audit.auditing import audited, busy_lab, newest
-from tests.pipeline.lab import Lab, exposure, outcome, unit_event
-from tests.sinks.compacting import Died, copy_lake, dying
-from tests.sinks.searching import files_with
+from tests.support.lake.auditing import audited, busy_lab, newest
+from tests.support.lake.compacting import Died, copy_lake, dying
+from tests.support.lake.searching import files_with
+from tests.support.pipeline.lab import Lab, exposure, outcome, unit_event
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ import pytest
 from contracts.errors import DamagedFile, Fenced, LakeError
 from sinks.committing.lineage import LAKE_FILE, Lineage, lineages, newest_manifests, open_lake, read_lake
 from sinks.storage import LocalStorage, Storage, open_storage
-from tests.memory_storage import MemoryStorage
-from tests.sinks.rows import manifest
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import manifest
 
 
 @pytest.fixture(params=["local", "memory"])

@@ -28,7 +28,7 @@ from sinks.committing.manifest import (
     SegmentRef,
     merged,
 )
-from tests.sinks.rows import NOON, manifest, topic
+from tests.support.lake.rows import NOON, manifest, topic
 
 FULL = manifest(
     generation=2,

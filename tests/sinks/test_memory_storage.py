@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.errors import EvidenceError, StorageUnavailable
-from tests.memory_storage import MemoryStorage
+from tests.support.lake.memory_storage import MemoryStorage
 
 
 def put(storage: MemoryStorage, name: str, data: bytes = b"x") -> None:

@@ -10,10 +10,10 @@ from contracts.durations import DAY
 from sinks.committing.commit import recover
 from sinks.maintenance.retention import Keep, Retention
 from sinks.maintenance.rewriting import steps
-from tests.operations.audit.auditing import audited, busy_lab, newest
-from tests.pipeline.lab import NOON, Lab, exposure, outcome
-from tests.sinks.compacting import Died, all_rows, copy_lake, dying
-from tests.sinks.searching import files_with
+from tests.support.lake.auditing import audited, busy_lab, newest
+from tests.support.lake.compacting import Died, all_rows, copy_lake, dying
+from tests.support.lake.searching import files_with
+from tests.support.pipeline.lab import NOON, Lab, exposure, outcome
 
 MIDNIGHT = NOON + DAY // 2
 """The end of the first day of the lab, 2026-06-07."""

@@ -6,8 +6,8 @@ import pytest
 from contracts.columns import utf8
 from sinks.formats.segments import RESIDUE, hashed, in_memory, stored, write_residue, write_segment
 from sinks.storage import Storage, StoredFile
-from tests.memory_storage import MemoryStorage
-from tests.sinks.rows import NOON, events, rows_of, segment_of, stamp
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import NOON, events, rows_of, segment_of, stamp
 
 
 def read(storage: Storage, file: StoredFile) -> pa.Table:

@@ -10,8 +10,8 @@ from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractStore, Release, stored_contracts
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import Lab
-from tests.readout.lakes import BEGIN, FLAG, Unit, joined
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.lakes import BEGIN, FLAG, Unit, joined
 from unit_metrics.views import connect, reading, unaccounted
 
 DAY = 24 * 60

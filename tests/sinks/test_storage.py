@@ -12,7 +12,7 @@ import pytest
 
 from contracts.errors import DamagedFile, SettingsError
 from sinks.storage import Storage, StoredFile, open_storage
-from tests.memory_storage import MemoryStorage
+from tests.support.lake.memory_storage import MemoryStorage
 
 
 @pytest.fixture(params=["local", "memory", "s3"])

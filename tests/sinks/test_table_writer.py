@@ -6,9 +6,8 @@ import pytest
 
 from sinks.formats.table_writer import TableWriter
 from sinks.formats.tables import day_of
-from tests.memory_storage import MemoryStorage
-from tests.sinks.rows import DAY, NOON, stamp, table
-from tests.sinks.test_tables import as_staged
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import DAY, NOON, as_staged, stamp, table
 
 PIECES = 6
 

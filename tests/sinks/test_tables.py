@@ -13,11 +13,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.errors import StorageUnavailable
-from sinks.committing.manifest import SCHEMA_VERSION, FileRef
-from sinks.formats.parquet import read_parquet, write_parquet
+from sinks.committing.manifest import SCHEMA_VERSION
+from sinks.formats.parquet import write_parquet
 from sinks.formats.tables import ORDERS, TABLES, UNJOINED, partition_by_day, stage_table
-from tests.memory_storage import MemoryStorage
-from tests.sinks.rows import DAY, HOUR, NOON, rows_of, stamp, table
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import DAY, HOUR, NOON, as_staged, rows_of, stamp, table
 
 
 def parquet(storage: MemoryStorage, name: str) -> pq.ParquetFile:
@@ -30,10 +30,6 @@ FULL_FACT: dict[str, Any] = {
     "attributes": [("plan", "free")],
     "state": "ab",
 }
-
-
-def as_staged(storage: MemoryStorage, file: FileRef) -> pa.Table:
-    return read_parquet(storage, file.model_copy(update={"name": file.staged}))
 
 
 def test_a_new_file_is_in_staging() -> None:

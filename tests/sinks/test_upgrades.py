@@ -12,10 +12,10 @@ from sinks.committing.contract_store import ContractStore, Release
 from sinks.committing.manifest import ArchiveRef
 from sinks.formats import version_1
 from sinks.formats.parquet import write_parquet
-from tests.memory_storage import MemoryStorage
-from tests.pipeline.lab import FLAG
-from tests.signals.test_signal import SIGNAL
-from tests.sinks.rows import manifest, rows_of, stamp
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import manifest, rows_of, stamp
+from tests.support.pipeline.lab import FLAG
+from tests.support.signals.example import SIGNAL
 
 
 def test_archived_files_of_version_1_have_the_columns_that_their_manifest_names() -> None:

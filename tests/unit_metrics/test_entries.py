@@ -12,8 +12,8 @@ import pytest
 from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import to_microseconds
-from tests.readout.lakes import BEGIN
-from tests.readout.releases import MODELS, Play, metric
+from tests.support.readout.lakes import BEGIN
+from tests.support.readout.releases import MODELS, Play, metric
 from unit_metrics.population import entry_query
 from unit_metrics.population.entries import Entries
 from unit_metrics.population.entry_query import EntryQuery

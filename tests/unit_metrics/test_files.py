@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from contracts import limits
 from contracts.errors import ContractError, UnreadableTable
 from contracts.flags import Table, load_contract
-from tests.pages import docs
+from tests.support.pages import docs
 from unit_metrics.files.delimited import Csv, refuse
 from unit_metrics.files.ids import read_ids
 from unit_metrics.warehouse.rows import rows_of

@@ -13,7 +13,7 @@ from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import Lab, exposure, outcome, unit_event
+from tests.support.pipeline.lab import Lab, exposure, outcome, unit_event
 from unit_metrics.views import connect
 
 

@@ -20,12 +20,12 @@ from sinks.formats.tables import TABLES, stage_table
 from sinks.maintenance.rewriting import after_removal
 from sinks.snapshot import take_snapshot
 from sinks.storage import LocalStorage
-from tests.sinks.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
+from tests.support import ROOT
+from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
 from unit_metrics.query.flag_views import view_name
 from unit_metrics.query.segment_rows import SegmentRows
 from unit_metrics.views import connect, reading
 
-ROOT = Path(__file__).parents[2]
 FLAG_FILE = ROOT / "examples" / "support_answer_model_route.yaml"
 PAGE = ROOT / "docs" / "tables.md"
 

@@ -8,7 +8,7 @@ from benchmarks.releases.owner import Owner
 from benchmarks.releases.plan import Plan
 from benchmarks.releases.scenario import FeedFault, Scenario, microseconds_of
 from contracts.flags import Contract, load_contract
-from tests.benchmarks.releases.scenarios import scenario
+from tests.support.readout.simulated_releases import scenario
 
 PLAN = Plan(dict.fromkeys(("solved", "cost", "latency", "retries"), 0.1), gain=0.1)
 HARMS = [{"kind": "segment", "value": "enterprise"}, {"kind": "recent", "value": None}]

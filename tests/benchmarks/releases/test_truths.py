@@ -23,7 +23,7 @@ from benchmarks.releases.scenario import (
     draw_scenario,
 )
 from benchmarks.releases.services import Event
-from tests.benchmarks.releases.scenarios import scenario
+from tests.support.readout.simulated_releases import scenario
 
 EQUAL = {"solved": 1, "cost": 1, "latency": 1, "retries": 1}
 

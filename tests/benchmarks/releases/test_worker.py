@@ -11,7 +11,7 @@ from benchmarks.releases.worker import LocalWorker
 from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
-from tests.benchmarks.releases.scenarios import scenario
+from tests.support.readout.simulated_releases import scenario
 from unit_metrics.views import connect
 
 

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from cli.main import main
-from tests.cli.test_cli import Ended, Run
+from tests.support.cli_results import Ended, Run
 
 
 @pytest.fixture

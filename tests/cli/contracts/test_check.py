@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 from cli.console import Exit
 from cli.contracts import check_files, contracts_app
 from pipeline.flag_directory import texts_at
-from tests.cli.test_cli import Run, complaint
-from tests.contracts.records import EXAMPLE
+from tests.support.cli_results import Run, complaint
+from tests.support.pipeline.records import EXAMPLE
 
 DURING = date(2026, 6, 20)
 LATE = EXAMPLE.replace("decisionDate: 2026-06-29", "decisionDate: 2026-06-19")

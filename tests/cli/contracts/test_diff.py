@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from cli.console import Exit
-from tests.cli.test_cli import Run, complaint
-from tests.contracts.records import EXAMPLE
+from tests.support.cli_results import Run, complaint
+from tests.support.pipeline.records import EXAMPLE
 
 
 @pytest.fixture(autouse=True)

@@ -7,7 +7,7 @@ import pytest
 
 from cli.contracts import RuleFinding, check_files
 from contracts.checklist import RULES, secret_lines
-from tests.contracts.records import EXAMPLE
+from tests.support.pipeline.records import EXAMPLE
 
 DURING = date(2026, 6, 20)
 

@@ -7,8 +7,8 @@ import jsonschema
 import pytest
 
 from cli.console import Exit
-from tests.cli.test_cli import Run, complaint
-from tests.contracts.records import EXAMPLE, VALID
+from tests.support.cli_results import Run, complaint
+from tests.support.pipeline.records import EXAMPLE, VALID
 
 
 @pytest.fixture(autouse=True)

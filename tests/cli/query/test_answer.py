@@ -16,8 +16,8 @@ from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.compaction import FEWEST
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import Lab, exposure
-from tests.sinks.compacting import copy_lake, lab_with_small_files
+from tests.support.lake.compacting import copy_lake, lab_with_small_files
+from tests.support.pipeline.lab import Lab, exposure
 from unit_metrics.query.retries import TRIES
 from unit_metrics.views import connect
 

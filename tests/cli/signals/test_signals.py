@@ -1,11 +1,10 @@
 """`evidence signals` and `evidence backtest` on lakes in which something goes wrong."""
 
-from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
@@ -14,31 +13,22 @@ from readout import signal_words as words
 from readout.lake import observe
 from readout.readout import readout
 from readout.web.page import page
-from signals.backtest import History, backtest, latest_contract, read_history
+from signals.backtest import backtest, latest_contract, read_history
 from signals.explanation import explanation
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
-from tests.cli.signals.lakes import BEGIN, CONTRACT, HARM, MINUTE, written
-from tests.pages import Terminal, exchanges, rehearse
-from tests.readout import lakes as experiments
-from tests.served import overview
-from tests.signals.test_signal import SIGNAL
+from tests.support import ROOT
+from tests.support.pages import Terminal, exchanges, rehearse
+from tests.support.readout import lakes as experiments
+from tests.support.signals.example import SIGNAL
+from tests.support.signals.incidents import BEGIN, CONTRACT, DETECTORS, HARM, MINUTE, Json, history, replayed, written
+from tests.support.web_server import overview
 from unit_metrics.views import connect
 
-Json = Mapping[str, Any]
 DAY: Final = 1_440 * MINUTE
-DETECTORS: Final = detectors_of(CONTRACT)
-PAGE: Final = (Path(__file__).parents[3] / "docs" / "signals.md").read_text()
-
-
-def replayed(lake: Path) -> Json:
-    return backtest(DETECTORS, history(lake))
-
-
-def history(lake: Path) -> History:
-    return read_history(lake, DETECTORS, CONTRACT.version, BEGIN, BEGIN + 60 * MINUTE)
+PAGE: Final = (ROOT / "docs" / "signals.md").read_text()
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from operations.audit.join import closes_of, join
 from operations.audit.rows import AuditedEvent
 from sinks.committing.manifest import Close
-from tests.pipeline.lab import contract
+from tests.support.pipeline.lab import contract
 
 WINDOWS, CLOSES = 100_000, 1_000
 

@@ -8,8 +8,8 @@ from contracts.flags import Contract, load_contract
 from contracts.records import Record
 from operations.audit.topics import RecordReader
 from sinks.committing.manifest import ContractUse
-from tests.contracts.records import CONTRACT, EXAMPLE, NOON, value_of
-from tests.sinks.rows import manifest, topic
+from tests.support.lake.rows import manifest, topic
+from tests.support.pipeline.records import CONTRACT, EXAMPLE, NOON, value_of
 
 TIME: Final = "2026-06-07T10:15:30Z"
 RENAMED: Final = load_contract(EXAMPLE.replace("key: support_answer_model_route\n", "key: renamed\n", 1), "f.yaml")

@@ -16,8 +16,7 @@ from sinks.committing.archives import LISTED
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.rewriting import after_removal
-from tests.memory_storage import MemoryStorage
-from tests.operations.audit.auditing import (
+from tests.support.lake.auditing import (
     audited,
     busy_lab,
     newest,
@@ -27,7 +26,8 @@ from tests.operations.audit.auditing import (
     topics_of,
     wrong,
 )
-from tests.pipeline.lab import TOPICS, Lab, exposure, outcome
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import TOPICS, Lab, exposure, outcome
 
 Rows = list[dict[str, Any]]
 

@@ -16,8 +16,8 @@ from contracts.flags import ContractBook
 from operations.audit.audit import audit
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
-from tests.operations.audit.auditing import audited, topics_of
-from tests.pipeline.lab import FLAG, HOUR, TOPICS, Lab, contract, exposure, outcome
+from tests.support.lake.auditing import audited, topics_of
+from tests.support.pipeline.lab import FLAG, HOUR, TOPICS, Lab, contract, exposure, outcome
 
 _STATES: Final = """\
   states:

@@ -10,10 +10,10 @@ from contracts.dead_letters import CHANGED_HEADER, DeadLetter
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook
 from operations.dead_letters.corrections import Correction
-from tests.operations.dead_letters.lakes import begin_at, judge_of, lab_on_disk
-from tests.operations.dead_letters.letters import letter
-from tests.pipeline.decode.envelope_forms import CE_ID, FORMS
-from tests.pipeline.lab import HOUR, NOON, contract, outcome
+from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
+from tests.support.dead_letters.letters import letter
+from tests.support.pipeline.envelope_forms import CE_ID, FORMS
+from tests.support.pipeline.lab import HOUR, NOON, contract, outcome
 
 BOOK = ContractBook([contract()])
 

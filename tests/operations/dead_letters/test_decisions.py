@@ -10,9 +10,9 @@ from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_
 from contracts.placement import murmur2_partition
 from operations.dead_letters.decisions import Code, ReplayDecision, replay_headers
 from operations.erasure import Erasure
-from tests.operations.dead_letters.lakes import begin_at, judge_of, lab_on_disk
-from tests.operations.dead_letters.letters import letter
-from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
+from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
+from tests.support.dead_letters.letters import letter
+from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 
 OTHER_FLAG: Final = FLAG.replace("route\n", "other\n").replace("route_test", "other_test")
 

@@ -4,8 +4,8 @@ import pytest
 
 from contracts.errors import SettingsError
 from operations.dead_letters.reading import Filter, parse_moment
-from tests.operations.dead_letters.letters import LATER, letter
-from tests.pipeline.lab import HOUR, NOON
+from tests.support.dead_letters.letters import LATER, letter
+from tests.support.pipeline.lab import HOUR, NOON
 
 
 @pytest.mark.parametrize(

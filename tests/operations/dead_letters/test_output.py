@@ -3,8 +3,6 @@
 import json
 import unicodedata
 from collections import Counter
-from contextlib import redirect_stdout
-from io import StringIO
 from typing import Any
 
 import pytest
@@ -12,25 +10,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from cli import console
 from cli.dlq import output
 from contracts.dead_letters import DeadLetter
 from contracts.text import safe, safe_bytes
 from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.replay import Summary
-from tests.operations.dead_letters.letters import LATER, letter
+from tests.support.dead_letters.letters import LATER, letter
+from tests.support.terminal import printed
 
 MINUTE = 60_000_000
 
 texts = st.text(max_size=12) | st.sampled_from(["\x1b[2J", "\x9b31m", "\u202eevil", "\r\n", "\x07", "[bold]x[/bold]"])
 values = st.none() | st.binary(max_size=40) | texts.map(str.encode)
-
-
-def printed(table: Any) -> list[str]:
-    """Return the lines that go to a file."""
-    with redirect_stdout(StringIO()) as written:
-        console.print_table(table)
-    return written.getvalue().split("\n")[:-1]
 
 
 def harmless(text: str) -> bool:

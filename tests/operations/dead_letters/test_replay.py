@@ -18,11 +18,11 @@ from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.reading import Filter, read_letters
 from operations.dead_letters.replay import ReplayLedger, Summary, find_replayed, publish_again
 from pipeline.runtime.kafka.producer import OutgoingRecord
-from tests.memory_reader import MemoryReader
-from tests.memory_storage import MemoryStorage
-from tests.operations.dead_letters.letters import letter, topics_with
-from tests.operations.dead_letters.test_output import printed
-from tests.pipeline.lab import NOON, TOPICS, outcome
+from tests.support.dead_letters.letters import letter, topics_with
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import NOON, TOPICS, outcome
+from tests.support.terminal import printed
 
 
 @dataclass

@@ -4,8 +4,7 @@ from pydantic.alias_generators import to_snake
 
 from contracts.flags import load_contract
 from contracts.times import format_time
-from tests.operations.doctor.test_findings import late
-from tests.operations.doctor.traffic import CONTRACT, HOUR, Sent, examined, found, healthy, topics_of
+from tests.support.doctor_traffic import CONTRACT, HOUR, Sent, examined, found, healthy, late, topics_of
 
 TRAFFIC = healthy(units=200)
 EXPOSURES = [*{sent.unit: sent for sent in TRAFFIC if sent.kind == "exposure"}.values()][:40]

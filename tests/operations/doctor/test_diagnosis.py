@@ -14,8 +14,8 @@ from contracts.text import safe
 from operations.doctor.diagnosis import diagnose, report_on
 from operations.doctor.findings import EXPLANATIONS, Diagnosis, Finding, Share
 from pipeline.runtime.settings import Settings
-from tests.memory_reader import MemoryReader
-from tests.operations.doctor.traffic import examined, healthy, topics_of
+from tests.support.doctor_traffic import examined, healthy, topics_of
+from tests.support.kafka.memory_reader import MemoryReader
 
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20)
 KNOWN = st.sampled_from(

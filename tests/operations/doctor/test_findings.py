@@ -2,7 +2,7 @@
 
 import json
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import pytest
@@ -11,24 +11,24 @@ from contracts.errors import KafkaError
 from contracts.flags import load_contract
 from contracts.placement import crc32_partition, fnv1a_partition
 from contracts.records import Record
-from contracts.times import format_time, parse_time
+from contracts.times import format_time
 from operations.doctor.findings import EXPLANATIONS
 from pipeline.runtime.kafka.topic_reader import OffsetSpan
-from tests.memory_reader import MemoryReader
-from tests.operations.doctor.traffic import (
+from tests.support.doctor_traffic import (
     BEGIN,
     CONTRACT,
     HOUR,
     MINUTE,
+    Fault,
     Sent,
     examined,
     found,
     healthy,
+    late,
     placed_by_murmur2,
     topics_of,
 )
-
-Fault = Callable[[Sent], Sent | None]
+from tests.support.kafka.memory_reader import MemoryReader
 
 
 def to(kind: str, fault: Fault, variation: str = "", share: float = 1.0) -> Fault:
@@ -43,11 +43,6 @@ def to(kind: str, fault: Fault, variation: str = "", share: float = 1.0) -> Faul
 
 def lost(_: Sent) -> None:
     """Lose the event."""
-
-
-def late(by: int) -> Fault:
-    """Return a fault: the event time is wrong by `by` µs, the record's time is right."""
-    return lambda sent: sent.with_body(timestamp=format_time(parse_time(str(sent.body["timestamp"])) + by))
 
 
 def no_false(sent: Sent) -> Sent:

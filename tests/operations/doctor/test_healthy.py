@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.operations.doctor.traffic import HOUR, MINUTE, NOW, examined, found, healthy, topics_of
+from tests.support.doctor_traffic import HOUR, MINUTE, NOW, examined, found, healthy, topics_of
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -10,7 +10,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from cli.main import main
-from tests.pages import ROOT, Terminal, docs, exchanges, rehearse
+from tests.support.pages import ROOT, Terminal, docs, exchanges, rehearse
 
 FLAG = str(ROOT / "examples" / "gate" / "answer_model.yaml")
 ROWS = [

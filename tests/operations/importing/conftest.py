@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.operations.importing.user import User
+from tests.support.importing_user import User
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from operations.importing import replacing
 from operations.importing.job import Dialogue, Import, ImportRequest
 from sinks.imports import import_findings
 from sinks.storage import open_storage
-from tests.operations.importing.user import at, tickets
+from tests.support.importing_user import at, tickets
 
 TOTALS = "SELECT count(*), sum(cost) FROM units_x"
 

@@ -10,9 +10,9 @@ import pytest
 
 from contracts.errors import SettingsError, UnreadableTable, WrongLake
 from contracts.flags import load_contract
-from tests.commands import environment, run
-from tests.operations.importing.user import tickets
-from tests.pipeline.lab import exposure, outcome, unit_event
+from tests.support.commands import environment, run
+from tests.support.importing_user import tickets
+from tests.support.pipeline.lab import exposure, outcome, unit_event
 
 HEADER = "user_id,created_at,variant,cost"
 FLAG = """

@@ -12,8 +12,8 @@ from contracts.errors import UnreadableTable
 from operations.importing.choices import Choices, settling_choices
 from operations.importing.names import Sense, control_of, sense_of
 from readout.words import summary
-from tests.commands import EVIDENCE, PYTHONPATH
-from tests.operations.importing.user import ARMS, at, tickets
+from tests.support.commands import EVIDENCE, PYTHONPATH
+from tests.support.importing_user import ARMS, at, tickets
 
 
 def share(control, candidate, yes=1, no=0):

@@ -8,10 +8,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from contracts.source_files import read_source_file
 from contracts.versions import DELETED
-from tests.operations.relay.records import debezium, message, track
-from tests.operations.relay.test_sources import AT, events, server, source  # noqa: F401 - a fixture
+from tests.support.relay.records import debezium, message, track
+from tests.support.relay.sources import AT, events, source
 
-# ruff: noqa: F811 - the fixture
 TICKET = {"name": "ticket", "type": "string"}
 
 

@@ -11,16 +11,14 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format, timestamp_pb2, wrappers_pb2
 
 from contracts.errors import RegistryUnavailable, SettingsError
-from contracts.source_files import read_source_file
 from contracts.wire_forms import read_event
 from operations.relay import registry
 from operations.relay.formats import Formats
 from operations.relay.publisher import encode_event
-from operations.relay.sources import Source
 from pipeline.runtime.settings import Settings
-from tests.certificates import KEY_PASSWORD, make_certificates
-from tests.operations.relay import records
-from tests.operations.relay.records import (
+from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
+from tests.support.relay import records
+from tests.support.relay.records import (
     FLAG,
     PROMPT,
     avro,
@@ -31,10 +29,9 @@ from tests.operations.relay.records import (
     ticket_schema,
     track,
 )
-from tests.operations.relay.registry_server import registry_server
-from tests.pages import ROOT
+from tests.support.relay.registry_server import registry_server
+from tests.support.relay.sources import AT, events, source
 
-AT = "2026-06-07T10:15:30Z"
 SOLVED = {
     "event": "ticket_closed",
     "eventId": "00000000-0000-0000-0000-000000000001",
@@ -67,26 +64,6 @@ events:
     fields:
       {unitId: id, timestamp: closed_at, status: status, reopened: reopened, rating: rating, plan: accounts.0.plan}
 """
-
-
-@pytest.fixture
-def server():
-    with registry_server() as running:
-        yield running
-
-
-def source(text, **settings):
-    if "\n" not in text:
-        text = (ROOT / "examples" / "sources" / f"{text}.yaml").read_text()
-    definition, errors = read_source_file(text, "t.yaml")
-    assert errors == []
-    return Source("t.yaml", definition, Formats(Settings(**settings)))
-
-
-def events(of, *record, **more):
-    mapped = of.read(message(*record, **more))
-    assert mapped.problem is None
-    return [json.loads(encode_event(event.fields)) for event in mapped.events]
 
 
 def valid_events(name, record):

@@ -7,9 +7,9 @@ from contracts.flags import ContractBook, load_contract
 from operations.respond.access import AccessChecks
 from operations.respond.notifications import Notifier
 from operations.respond.services import flag_service
-from tests.operations.respond.doubles import DOUBLES, webhook
-from tests.pipeline.lab import FLAG, NOON
-from tests.waiting import until
+from tests.support.flag_services.apis import DOUBLES, webhook
+from tests.support.pipeline.lab import FLAG, NOON
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
 

@@ -9,9 +9,9 @@ from operations.respond.readout_process import ReadoutProcess
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.operations.respond.doubles import webhook
-from tests.pipeline.lab import FLAG, NOON, Lab, exposure, outcome
-from tests.waiting import until
+from tests.support.flag_services.apis import webhook
+from tests.support.pipeline.lab import FLAG, NOON, Lab, exposure, outcome
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
 

@@ -12,14 +12,14 @@ from operations.respond.responder import Policy, Responder
 from operations.respond.services import flag_service
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.monitor import Monitor
-from tests.contracts.records import a_record
-from tests.memory_reader import MemoryReader
-from tests.memory_storage import MemoryStorage
-from tests.operations.respond.doubles import webhook
-from tests.pipeline.lab import FLAG, exposure
-from tests.served import get
-from tests.signals.test_signal import DAY, SIGNAL
-from tests.waiting import until
+from tests.support.flag_services.apis import webhook
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import FLAG, exposure
+from tests.support.pipeline.records import a_record
+from tests.support.signals.example import DAY, SIGNAL
+from tests.support.waiting import until
+from tests.support.web_server import get
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
 

@@ -19,8 +19,8 @@ from contracts.flags import load_contract
 from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
 from operations.respond.services import flag_service
 from operations.respond.services.flagd import FlagdFile
-from tests.operations.respond import doubles
-from tests.signals.test_signal import SIGNAL
+from tests.support.flag_services import apis
+from tests.support.signals.example import SIGNAL
 
 KEY = "a/b"
 LONG_AGO = "2026-01-01T00:00:00Z"
@@ -53,7 +53,7 @@ def test_launchdarkly(tmp_path, names, off):
         with LDClient(Config("key", update_processor_class=source, send_events=False, diagnostic_opt_out=True)) as sdk:
             return {sdk.variation(KEY, Context.create(user), "code") for user in USERS}
 
-    double = doubles.launchdarkly(LONG_AGO)
+    double = apis.launchdarkly(LONG_AGO)
     [flag] = double.answers.values()
     flag["variations"] = [
         {"_id": "0", "name": names[0], "value": "old"},
@@ -67,7 +67,7 @@ def test_launchdarkly(tmp_path, names, off):
 
 
 def test_launchdarkly_is_left_alone_without_the_target_and_retried_after_a_conflict():
-    double = doubles.launchdarkly(LONG_AGO)
+    double = apis.launchdarkly(LONG_AGO)
     with pytest.raises(RollbackRefused, match="has no variation safe"):
         change_of("launchdarkly", double, replace(ROLLBACK, target="safe"))
     with pytest.raises(RollbackRefused, match="turn the flag off in LaunchDarkly, and users would get control"):
@@ -80,7 +80,7 @@ def test_launchdarkly_is_left_alone_without_the_target_and_retried_after_a_confl
 
 def flagsmith_with(base, option, override):
     """Return a double, and the states of its feature: the default, and that of the segment of `user 0`."""
-    double = doubles.flagsmith_with_override(LONG_AGO)
+    double = apis.flagsmith_with_override(LONG_AGO)
     options = [{"id": 33, "type": "unicode", "string_value": option}] if option else []
     double.answers["/api/v1/projects/17/features/?search=a%2Fb"]["results"][1]["multivariate_options"] = options
     default, segment = (
@@ -144,7 +144,7 @@ def test_featbit(is_enabled):
         "conditions": [{"property": "keyid", "op": "Equal", "value": USERS[0]}],
         "variations": [{"id": "N", "rollout": [0, 1]}],
     }
-    double = doubles.featbit(LONG_AGO)
+    double = apis.featbit(LONG_AGO)
     [flag] = (answer["data"] for answer in double.answers.values())
     flag |= {
         "key": KEY,
@@ -164,7 +164,7 @@ def test_featbit(is_enabled):
         return {sdk.evaluate(flag, FBUser.from_dict({"key": user, "name": user})).value for user in USERS}
 
     assert "new" in served()
-    doubles.apply_patch(flag, change_of("featbit", double))
+    apis.apply_patch(flag, change_of("featbit", double))
     assert served() == {"old"}
 
 
@@ -175,7 +175,7 @@ def test_growthbook():
         return {GrowthBook(features=features, attributes={"id": user}).get_feature_value(KEY, "code") for user in USERS}
 
     assert served() == {"old", "new"}
-    if not change_of("growthbook", doubles.growthbook(LONG_AGO))["environments"]["production"]:
+    if not change_of("growthbook", apis.growthbook(LONG_AGO))["environments"]["production"]:
         del features[KEY]  # the payload for SDKs lacks disabled features
     assert served() == {"code"}
 
@@ -195,7 +195,7 @@ def test_unleash():
         return {sdk.get_variant(KEY, {"userId": user}).variant.name for user in USERS}
 
     assert served() == {"control", "candidate"}
-    double = doubles.unleash(LONG_AGO)
+    double = apis.unleash(LONG_AGO)
     change_of("unleash", double)
     flag["enabled"] = not double.changes[0][1].endswith("/off")
     assert served() == {"disabled"}
@@ -205,7 +205,7 @@ def test_unleash():
 def test_a_flag_is_not_disabled_if_false_is_the_harmful_variation(name):
     contract = load_contract("flag: {key: a/b, type: boolean, variations: {control: true, candidate: false}}", "f")
     with pytest.raises(RollbackRefused, match="a disabled flag is false"):
-        change_of(name, doubles.DOUBLES[name](LONG_AGO), replace(ROLLBACK, contract=contract))
+        change_of(name, apis.DOUBLES[name](LONG_AGO), replace(ROLLBACK, contract=contract))
 
 
 @pytest.mark.parametrize("is_list", [False, True], ids=["map", "list"])

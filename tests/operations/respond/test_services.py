@@ -10,8 +10,8 @@ import yaml
 from operations.respond.rollback import FlagServiceUnavailable, Rollback, RollbackRefused
 from operations.respond.services import flag_service
 from operations.respond.services.flagd import FlagdFile
-from tests.operations.respond.doubles import DOUBLES
-from tests.signals.test_signal import SIGNAL
+from tests.support.flag_services.apis import DOUBLES
+from tests.support.signals.example import SIGNAL
 
 BEFORE = "2026-01-01T00:00:00.1234567Z"
 AFTER = "2999-01-01T00:00:00Z"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.readout.lakes import FLAG, Unit, experiment, written
+from tests.support.readout.lakes import FLAG, Unit, experiment, written
 
 
 @pytest.fixture(scope="package")

@@ -10,7 +10,7 @@ import pytest
 import evidence_pipeline
 from evidence_pipeline import EvidenceError, open_lake
 from evidence_pipeline.launcher import PACKAGES
-from tests.readout.lakes import FLAG, Unit, written
+from tests.support.readout.lakes import FLAG, Unit, written
 
 pytestmark = pytest.mark.slow
 

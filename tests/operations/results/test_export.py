@@ -18,11 +18,11 @@ from pipeline.runtime.settings import Settings
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake as begin_lake
 from sinks.storage import LocalStorage, open_storage
-from tests.commands import run, running
-from tests.pipeline.lab import Lab
-from tests.readout.lakes import BEGIN, joined
-from tests.signals.test_signal import SIGNAL
-from tests.waiting import until
+from tests.support.commands import run, running
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.lakes import BEGIN, joined
+from tests.support.signals.example import SIGNAL
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -8,14 +8,12 @@ import pytest
 from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.storage import LocalStorage
-from tests.cli.signals.lakes import CONTRACT, written
-from tests.cli.signals.test_signals import replayed
-from tests.commands import run
-from tests.operations.serve.test_server import login
-from tests.pipeline.lab import Lab, exposure
-from tests.readout.lakes import joined
-from tests.served import get, served
-from tests.signals.test_signal import SIGNAL
+from tests.support.commands import run
+from tests.support.pipeline.lab import Lab, exposure
+from tests.support.readout.lakes import joined
+from tests.support.signals.example import SIGNAL
+from tests.support.signals.incidents import CONTRACT, replayed, written
+from tests.support.web_server import get, login, served
 
 WIDTH = 390
 

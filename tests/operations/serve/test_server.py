@@ -1,6 +1,5 @@
 """Logins, the request log, JSON, and what is computed when. Readouts are replaced by a count of their computations."""
 
-import base64
 import json
 import logging
 from pathlib import Path
@@ -19,11 +18,11 @@ from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import Lab, exposure
-from tests.readout.lakes import FLAG
-from tests.served import get, served
-from tests.signals.test_signal import SIGNAL
-from tests.waiting import until
+from tests.support.pipeline.lab import Lab, exposure
+from tests.support.readout.lakes import FLAG
+from tests.support.signals.example import SIGNAL
+from tests.support.waiting import until
+from tests.support.web_server import get, login, served
 
 
 class Readouts:
@@ -55,10 +54,6 @@ def lake(tmp_path: Path) -> Path:
     open_lake(LocalStorage(tmp_path), lambda: "lake")
     ContractStore(LocalStorage(tmp_path)).keep(load_contract(FLAG, "answers.yaml"))
     return tmp_path
-
-
-def login(password: str) -> dict[str, str]:
-    return {"Authorization": f"Basic {base64.b64encode(f'kim:{password}'.encode()).decode()}"}
 
 
 def test_every_path_but_the_health_check_needs_the_password(lake: Path) -> None:

@@ -20,10 +20,10 @@ from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import open_storage
-from tests.operations.audit.auditing import replace_manifest, wrong
-from tests.operations.topics.world import Killed, Mortal, World
-from tests.pipeline.lab import NOON, exposure, outcome
-from tests.sinks.searching import files_with
+from tests.support.kafka.memory_cluster import Killed, Mortal, World
+from tests.support.lake.auditing import replace_manifest, wrong
+from tests.support.lake.searching import files_with
+from tests.support.pipeline.lab import NOON, exposure, outcome
 from unit_metrics.views import reading
 
 CLOSED = [f"closed_{number}" for number in range(8)]

@@ -14,9 +14,9 @@ import pytest
 
 from sinks.committing.commit import recover
 from sinks.maintenance.compaction import Compactor
-from tests.operations.topics.world import Killed, Mortal, World
-from tests.pipeline.lab import exposure, outcome, unit_event
-from tests.properties.thresholds import shrink
+from tests.support.join.thresholds import shrink
+from tests.support.kafka.memory_cluster import Killed, Mortal, World
+from tests.support.pipeline.lab import exposure, outcome, unit_event
 
 _FACTS = """
     SELECT unit_id, variation, datediff('hour', DATE '2026-06-07', window_start), exposures, outcomes,

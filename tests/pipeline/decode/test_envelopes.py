@@ -18,8 +18,8 @@ from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
 from contracts.times import parse_time
 from pipeline.decode.decoder import Decoded, Decoder
-from tests.contracts.records import BOOK, NOON, VALID, a_record, value_of
-from tests.pipeline.decode.envelope_forms import (
+from tests.support.pipeline.decoding import check, decode, refusal, row
+from tests.support.pipeline.envelope_forms import (
     CE_ID,
     CE_TIME,
     FORMS,
@@ -29,7 +29,7 @@ from tests.pipeline.decode.envelope_forms import (
     insight,
     record_of,
 )
-from tests.pipeline.decode.test_decode import check, decode, refusal, row
+from tests.support.pipeline.records import BOOK, NOON, VALID, a_record, value_of
 
 CLOUD: Final = tuple(name for name in FORMS if "CloudEvent" in name or "mode" in name)
 BINARY: Final = FORMS["CloudEvent in binary mode"](b"")[1]

@@ -14,7 +14,7 @@ from contracts.columns import Kind
 from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.times import EARLIEST, parse_times
 from pipeline.decode.fast_reader import FastReader, Struct, _fast
-from tests.contracts.records import VALID, value_of
+from tests.support.pipeline.records import VALID, value_of
 
 
 def _taught(kind: Kind, *values: bytes) -> FastReader:

@@ -16,10 +16,10 @@ from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
 from pipeline.decode.decoder import Decoded, Decoder
 from pipeline.decode.judge import RecordJudge, RecordNames, names_in
-from tests.contracts.records import BOOK, NOON, VALID, a_record, value_of
-from tests.pipeline.decode.envelope_forms import FORMS, Headers, insight, record_of
-from tests.pipeline.decode.test_decode import MAX_FUTURE, check
-from tests.pipeline.lab import outcome
+from tests.support.pipeline.decoding import MAX_FUTURE, check
+from tests.support.pipeline.envelope_forms import FORMS, Headers, insight, record_of
+from tests.support.pipeline.lab import outcome
+from tests.support.pipeline.records import BOOK, NOON, VALID, a_record, value_of
 
 MOST: Final = 1 << 16
 JUDGE: Final = RecordJudge(BOOK, MOST, MAX_FUTURE)

@@ -16,8 +16,8 @@ from contracts.columns import Kind
 from contracts.events import MODELS, json_schema
 from contracts.records import Record
 from contracts.times import parse_time
-from tests.contracts.records import VALID, a_record
-from tests.pipeline.decode.test_decode import decode, row
+from tests.support.pipeline.decoding import decode, row
+from tests.support.pipeline.records import VALID, a_record
 
 
 def columns(kind: Kind, record: Record) -> dict[str, Any]:

@@ -7,9 +7,9 @@ import pytest
 
 from contracts.columns import KINDS, Kind
 from contracts.events import MODELS
-from tests.contracts.records import NOON, a_record
-from tests.pages import docs
-from tests.pipeline.decode.test_decode import decode, row
+from tests.support.pages import docs
+from tests.support.pipeline.decoding import decode, row
+from tests.support.pipeline.records import NOON, a_record
 
 PAGE: Final = docs("publishing", "envelopes")
 TOPICS: Final[dict[str, Kind]] = {f"{kind}s": kind for kind in KINDS}

@@ -14,10 +14,10 @@ from contracts.flags import ContractBook
 from pipeline.decode import decoder as decoding
 from pipeline.decode.decoder import Decoder
 from pipeline.decode.judge import RecordJudge
-from tests.contracts.records import BOOK, NOON, VALID, a_record
-from tests.pipeline import lab
-from tests.pipeline.decode.envelope_forms import CE_TIME, FORMS, METRIC, SERVED, insight, record_of
-from tests.pipeline.decode.test_decode import MAX_FUTURE, check
+from tests.support.pipeline import lab
+from tests.support.pipeline.decoding import MAX_FUTURE, check
+from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, SERVED, insight, record_of
+from tests.support.pipeline.records import BOOK, NOON, VALID, a_record
 
 
 def snake(name):

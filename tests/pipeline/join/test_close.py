@@ -20,11 +20,11 @@ from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon
 from sinks.formats import tables
 from sinks.formats.segments import SEGMENT, hashed, in_memory
-from tests.properties.chain import Chain as PartitionChain
-from tests.properties.chain import Closed, close_whole, published, source
-from tests.properties.comparing import differences
-from tests.properties.events import events_of
-from tests.properties.oracle import Oracle
+from tests.support.join.chain import Chain as PartitionChain
+from tests.support.join.chain import Closed, close_whole, published, source
+from tests.support.join.comparing import differences
+from tests.support.join.events import events_of
+from tests.support.join.oracle import Oracle
 
 HOUR = 3_600_000_000
 EPOCH = 1_767_225_600_000_000  # hour 0: 2026-01-01T00:00Z

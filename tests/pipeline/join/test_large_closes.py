@@ -21,8 +21,8 @@ from pipeline.join.open_events import CloseInput
 from pipeline.join.parts import free_memory
 from sinks.committing.manifest import Horizon
 from sinks.formats.segments import in_memory, stored, write_segment
-from tests.memory_storage import MemoryStorage
-from tests.sinks.rows import stamp
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.lake.rows import stamp
 
 SECONDS = 20
 """Limit of CPU time: ten times the usual time, a tenth of the time of a quadratic algorithm."""

@@ -17,7 +17,7 @@ from pipeline.read.consumer import END_NEWS_MS, make_app
 from pipeline.read.faust_driver import driver
 from pipeline.runtime.kafka.fetch import Fetch
 from pipeline.runtime.settings import Settings
-from tests.pipeline.read.batches import batch_of, values
+from tests.support.kafka.batches import batch_of, values
 
 HERE: Final = TP("exposures", 0)
 THERE: Final = TP("exposures", 1)

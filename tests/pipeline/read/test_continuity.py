@@ -24,8 +24,8 @@ from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest
-from tests.brokers import ApacheKafka
-from tests.pipeline.lab import contract
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.pipeline.lab import contract
 
 
 def state(topic_id: str = "a", partitions: int = 2, first: int = 5) -> TopicOffsets:

@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from pipeline.runtime.settings import Settings, describe, load
-from tests.pipeline.lab import contract
+from tests.support.pipeline.lab import contract
 
 SASL = {
     "EVIDENCE_KAFKA_SECURITY_PROTOCOL": "SASL_SSL",

@@ -6,7 +6,7 @@ import pytest
 
 from pipeline.telemetry.health import SLOW, UNHEARD, overdue_after, why_not_ready
 from pipeline.write.unsaved import Unsaved
-from tests.pipeline.telemetry.looks import MINUTE, MONO, SECOND, partition, worker
+from tests.support.pipeline.worker_states import MINUTE, MONO, SECOND, partition, worker
 
 INTERVAL: Final = MINUTE  # between the checkpoints of `worker`
 

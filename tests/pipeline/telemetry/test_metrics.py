@@ -12,9 +12,9 @@ from pipeline.telemetry.health import WorkerState
 from pipeline.telemetry.metrics import METRICS, Metrics
 from pipeline.write.unsaved import Unsaved
 from sinks.committing.manifest import SegmentRef
-from tests.pipeline.lab import HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
-from tests.pipeline.telemetry.looks import MONO, SECOND, partition, worker
-from tests.signals.test_signal import SIGNAL
+from tests.support.pipeline.lab import HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
+from tests.support.pipeline.worker_states import MONO, SECOND, partition, worker
+from tests.support.signals.example import SIGNAL
 
 REFUSED: Final = [("evidence.dlq.reason", b"not_json")]
 

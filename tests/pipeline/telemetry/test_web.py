@@ -16,8 +16,8 @@ from pipeline.telemetry.health import DiskSpace, WorkerState
 from pipeline.telemetry.metrics import CONTENT_TYPE, Metrics
 from pipeline.telemetry.web import MOST_CONNECTIONS, WebServer, pages
 from pipeline.write.unsaved import Unsaved
-from tests.pipeline.lab import TOPICS
-from tests.pipeline.telemetry.looks import MONO, partition, worker
+from tests.support.pipeline.lab import TOPICS
+from tests.support.pipeline.worker_states import MONO, partition, worker
 
 STUCK = worker(partition(3, Unsaved(since=MONO - 600_000_000), "the disk is full"))
 

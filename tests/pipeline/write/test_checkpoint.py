@@ -13,8 +13,8 @@ from sinks.committing.archives import LISTED, archived
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import LINGER, Close
 from sinks.formats.segments import stored
-from tests.pipeline.lab import HOUR, Lab, exposure, outcome
-from tests.sinks.rows import stamp
+from tests.support.lake.rows import stamp
+from tests.support.pipeline.lab import HOUR, Lab, exposure, outcome
 
 
 class Died(Exception):

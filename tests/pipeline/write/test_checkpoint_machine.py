@@ -17,8 +17,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from contracts.errors import Fenced
 from sinks.storage import Storage
-from tests.pipeline.lab import TOPICS, Lab, exposure, outcome, unit_event
-from tests.sinks.compacting import assert_published
+from tests.support.lake.compacting import assert_published
+from tests.support.pipeline.lab import TOPICS, Lab, exposure, outcome, unit_event
 
 if TYPE_CHECKING:
     from operations.local_worker import LocalWorker

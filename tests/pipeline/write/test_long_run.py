@@ -6,8 +6,8 @@ import pytest
 
 from contracts.durations import MINUTE
 from sinks.committing.archives import LISTED
-from tests.operations.topics.world import World
-from tests.pipeline.lab import exposure, outcome
+from tests.support.kafka.memory_cluster import World
+from tests.support.pipeline.lab import exposure, outcome
 
 
 def test_manifests_and_open_state_stay_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

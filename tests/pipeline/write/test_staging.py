@@ -10,8 +10,8 @@ from contracts.columns import EVENT, TIMESTAMP, utf8
 from pipeline.write.staging import merge_plan, needed
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.segments import RESIDUE, SEGMENT
-from tests.properties.chain import source
-from tests.sinks.rows import manifest, topic
+from tests.support.join.chain import source
+from tests.support.lake.rows import manifest, topic
 
 FLAG = "f"
 PAST_50 = {FLAG: 50}

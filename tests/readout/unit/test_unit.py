@@ -21,10 +21,10 @@ from sinks.committing.commit import recover
 from sinks.committing.lineage import open_lake
 from sinks.maintenance.retention import Keep, Retention
 from sinks.storage import LocalStorage
-from tests.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
-from tests.readout.lakes import joined
-from tests.readout.releases import COST, SOLVED, Play, metric
-from tests.readout.unit.lakes import HOSTILE, written
+from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
+from tests.support.readout.lakes import joined
+from tests.support.readout.releases import COST, SOLVED, Play, metric
+from tests.support.readout.unit_lakes import HOSTILE, written
 
 TWICE: Final = """\
 twice  route

@@ -4,7 +4,7 @@ import pytest
 
 from readout.unit.result import MetricOfUnit
 from readout.unit.words import metric_value
-from tests.readout.lakes import BEGIN
+from tests.support.readout.lakes import BEGIN
 
 
 @pytest.mark.parametrize(

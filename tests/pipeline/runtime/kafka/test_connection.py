@@ -24,10 +24,10 @@ from evidence_client.msk import iam_tokens
 from pipeline.runtime.kafka.connection import TokenProvider, connection
 from pipeline.runtime.settings import Settings, load
 from pipeline.runtime.tokens import Token, Tokens
-from tests.certificates import KEY_PASSWORD, make_certificates
-from tests.mock_brokers import mock_brokers
-from tests.object_stores import CREDENTIALS
-from tests.unsecured_token import unsecured_token
+from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
+from tests.support.kafka.mock_brokers import mock_brokers
+from tests.support.kafka.unsecured_token import unsecured_token
+from tests.support.lake.object_stores import CREDENTIALS
 
 MISSING = "exposure"  # misspelt
 

@@ -18,8 +18,8 @@ from contracts.errors import TopicsUnfit
 from contracts.records import LONGEST_VALUE, CutValue, Record
 from pipeline.runtime.kafka import fetch
 from pipeline.runtime.kafka.fetch import MOST_BYTES, PART_BYTES, Fetch, FetchPart, new_scratch, unpack
-from tests.pipeline.lab import arrived
-from tests.pipeline.read.batches import CODECS, batch_of, marker, same, values
+from tests.support.kafka.batches import CODECS, batch_of, marker, same, values
+from tests.support.pipeline.lab import arrived
 
 HERE: Final = TopicPartition("exposures", 0)
 MIB: Final = 2**20

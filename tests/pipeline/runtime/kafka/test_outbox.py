@@ -13,9 +13,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from contracts.errors import KafkaUnavailable
 from pipeline.runtime.kafka.producer import Outbox, OutgoingRecord
 from pipeline.runtime.settings import Settings
-from tests.brokers import ApacheKafka
-from tests.mock_brokers import mock_brokers
-from tests.waiting import until
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.kafka.mock_brokers import mock_brokers
+from tests.support.waiting import until
 
 Acknowledged = Callable[[OutgoingRecord, int], None]
 

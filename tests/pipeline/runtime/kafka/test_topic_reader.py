@@ -11,11 +11,11 @@ from contracts.records import Record
 from operations.demo.broker import embedded_broker
 from pipeline.runtime.kafka.topic_reader import KafkaReader, OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
-from tests.brokers import ApacheKafka
-from tests.memory_reader import MemoryReader
-from tests.pipeline.lab import arrived
-from tests.pipeline.read.batches import same
-from tests.waiting import until
+from tests.support.kafka.batches import same
+from tests.support.kafka.brokers import ApacheKafka
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.pipeline.lab import arrived
+from tests.support.waiting import until
 
 SettingsFor = Callable[..., Settings]
 

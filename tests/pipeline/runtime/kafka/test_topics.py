@@ -20,9 +20,9 @@ from pipeline.runtime.kafka.topics import (
     topic_offsets,
 )
 from pipeline.runtime.settings import Settings
-from tests.brokers import PASSWORD, USERNAME, ApacheKafka
-from tests.certificates import KEY_PASSWORD
-from tests.waiting import until
+from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka
+from tests.support.kafka.certificates import KEY_PASSWORD
+from tests.support.waiting import until
 
 SettingsFor = Callable[..., Settings]
 DAY_US = 86_400_000_000

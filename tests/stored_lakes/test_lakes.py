@@ -1,0 +1,87 @@
+"""Lakes that released versions wrote open whole, and this version continues them."""
+
+import json
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+
+import duckdb
+import pandas as pd
+import polars as pl
+import pytest
+
+from operations.audit.audit import audit
+from sinks.committing.lineage import Lineage
+from sinks.committing.manifest import SCHEMA_VERSION
+from sinks.formats.tables import FACTS
+from sinks.maintenance.rewriting import steps
+from tests.support.lake.released import RELEASES, Release
+from unit_metrics.views import connect
+
+
+class Killed(Exception):
+    """The worker died."""
+
+
+def die_at(last: str, step: str) -> None:
+    if step == last:
+        raise Killed
+
+
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
+    return Release(request.param, tmp_path / "lake")
+
+
+def assert_sound(release: Release) -> None:
+    report = audit(release.storage, None)
+    assert report.clean, "\n".join(report.lines())
+
+
+def assert_complete(release: Release) -> None:
+    """Assert that the tables have what the release itself made of its open events."""
+    expected, found = release.expected(), release.found()
+    names = next(line.keys() for line in expected if isinstance(line, dict)) - {"checkpoint"}
+    assert sorted(_text(line, names) for line in found) == sorted(_text(line, names) for line in expected)
+
+
+def _text(line, names) -> str:
+    return json.dumps({name: line[name] for name in sorted(names)} if isinstance(line, dict) else line)
+
+
+def test_all_views_read_the_lake(release: Release) -> None:
+    with connect(release.lake) as lake:
+        rows = {view: len(lake.sql(f'FROM "{view}"')) for (view,) in lake.execute("SHOW TABLES").fetchall()}
+        (unaccounted,) = lake.execute("SELECT sum(unaccounted) FROM account").fetchone() or ()
+        (known,) = lake.execute("SELECT count(failures + partition + checkpoint) FROM facts").fetchone() or ()
+    assert {view for view, count in rows.items() if not count} <= {
+        "gaps",
+        "unit_events",
+        "removals",
+        "retention",
+    }  # of later versions
+    assert known == rows["facts"]
+    assert unaccounted == 0
+    assert_sound(release)
+
+
+def test_its_open_events_make_the_same_facts_wherever_the_upgrade_dies(release: Release) -> None:
+    newest = Lineage(release.storage, 0).newest()
+    assert newest is not None
+    dies = newest.schema_version < SCHEMA_VERSION
+    for partition, step in zip([0, 0, 0, 1], steps("upgrade"), strict=True):  # the third is after the commit
+        with pytest.raises(Killed) if dies else nullcontext():
+            release.take_over(partition, partial(die_at, step))
+    release.close_windows()
+    assert_complete(release)
+
+
+def test_compactions_give_all_table_files_the_same_columns(release: Release) -> None:
+    release.close_windows()
+    release.compact()
+    assert_complete(release)
+    assert_sound(release)
+    files, columns = f"{release.lake}/tables/facts/dt=*/*.parquet", FACTS.names
+    assert duckdb.read_parquet(files).columns[: len(columns)] == columns
+    assert pl.read_parquet(files).columns[: len(columns)] == columns
+    assert [*pd.read_parquet(release.lake / "tables" / "facts").columns] == [*columns, "dt"]

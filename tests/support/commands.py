@@ -1,0 +1,80 @@
+"""Runs the `evidence` command as a child process, configured by environment variables as in production."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from pydantic import SecretStr
+
+from contracts.durations import parse_duration
+from pipeline.runtime.settings import PREFIX, Settings, describe
+from tests.support import ROOT
+
+EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
+PYTHONPATH: Final = str(ROOT)
+TIMEOUT_S: Final = 120.0
+STOP_S: Final = 60.0
+
+
+def environment(settings: Settings) -> dict[str, str]:
+    """Return `settings` as environment variables."""
+    values = {f"{PREFIX}{name.upper()}": getattr(settings, name) for name in Settings.model_fields}
+    return {name: _text(name, value) for name, value in values.items() if value is not None}
+
+
+def run(
+    variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
+) -> subprocess.CompletedProcess[str]:
+    """Run a command and wait until it ends."""
+    return subprocess.run(
+        [*EVIDENCE, *arguments],
+        env=_inherited() | dict(variables),
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=timeout_s,
+    )
+
+
+@contextmanager
+def running(variables: Mapping[str, str], *arguments: str, log: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a command in the background, with its output in `log`; kill it at the end of the block."""
+    with log.open("ab") as output:
+        process = subprocess.Popen(
+            [*EVIDENCE, *arguments], env=_inherited() | dict(variables), stdout=output, stderr=subprocess.STDOUT
+        )
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait(STOP_S)
+
+
+def _inherited() -> dict[str, str]:
+    """Return this process's environment without EVIDENCE_* and COLUMNS, and with `PYTHONPATH`."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
+    return kept | {"PYTHONPATH": PYTHONPATH}
+
+
+def _text(name: str, value: object) -> str:
+    if isinstance(value, SecretStr):
+        return value.get_secret_value()
+    return f"{value}us" if name in DURATIONS else str(value)
+
+
+def _is_duration(text: str) -> bool:
+    try:
+        parse_duration(text)
+    except ValueError:
+        return False
+    return True
+
+
+DURATIONS: Final = {
+    *("EVIDENCE_KEEP_EVENTS", "EVIDENCE_KEEP_FACTS"),  # off by default
+    *(row.name for row in describe() if _is_duration(row.default)),
+}

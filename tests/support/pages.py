@@ -1,0 +1,150 @@
+"""Runs the commands that the documentation shows, and compares their output with it.
+
+A block marked `console` is a session: `$` begins a command (`>` continues it), and the lines below are its output. A
+line of three dots stands for any number of lines. Times, paths, sizes and durations may differ; all other words and
+numbers must be equal.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pipeline.runtime.settings import PREFIX
+from tests.support import ROOT
+from tests.support.commands import EVIDENCE, PYTHONPATH
+
+README: Final = (ROOT / "README.md").read_text()
+COMMAND_S: Final = 240.0
+
+VARYING: Final = (
+    (r"^\d{4}-\d\d-\d\dT[\d:.]+Z(?= (INFO|ERROR) )", "<now>"),
+    (r"^(evidence\.dlq\.(failed_at|timestamp)):.*", r"\1:<now>"),
+    (r"^(evidence\.dlq\.pipeline_version):.*", r"\1:<version>"),
+    (r"(?<=  )\d{4}-\d\d-\d\dT[\d:.]+Z\b", "<now>"),
+    (r"(?<=, version )[\w.+]+$", "<version>"),
+    (r"(?<=got a fallback) \([\d.]+% in the last [\w .]+\)(?=; the threshold)", ""),  # by the time of day
+    (r" +([\d.]+ (s|min) ago|first|last)\b", " <ago>"),
+    (r"\bdemo-\d{8}-\d{6}\b", "demo-<now>"),
+    (r"\b\d\d:\d\d UTC$", "<time>"),
+    (r"^[\d.]+% of \d+(?= units of candidate in \d hours got a fallback)", "<n>% of <n>"),  # by the time of day
+    (r"(?<=^More: evidence signals )[0-9a-f]{8}$", "<id>"),
+    (r"\d+ Parquet files, [\d.]+ MB", "<n> Parquet files, <n> MB"),
+    (r"\b\d{1,2} (January|February|March|April|May|June|July|August|September|October|November|December)\b", "<day>"),
+    (r", \d+\.\d s$", ", <n> s"),
+    (r"(?:[ \d]\d [A-Z][a-z]{2}| {6}) \d\d:\d\d:\d\d", "<time>"),
+    (r"^─+ *$", "<line>"),  # below the header of a table with a date
+)
+"""Patterns of text that differs from run to run, each with its placeholder."""
+
+
+class Block(NamedTuple):
+    """A fenced block of a page."""
+
+    chapter: str
+    language: str
+    text: str
+
+
+class Exchange(NamedTuple):
+    """A command of a session and its output."""
+
+    command: str
+    answer: str
+
+
+@dataclass
+class Terminal:
+    """A shell in a directory that looks like a checkout: `evidence` and `python` are this project's."""
+
+    directory: Path
+    variables: dict[str, str] = field(default_factory=dict)
+    replaced: dict[str, str] = field(default_factory=dict)  # text of commands, and what to run instead
+
+    def __post_init__(self) -> None:
+        """Create the links and programs in the directory."""
+        (self.directory / "examples").symlink_to(ROOT / "examples")
+        self.install("evidence", shlex.join(["env", f"PYTHONPATH={PYTHONPATH}", *EVIDENCE]))
+        self.install("python", sys.executable)
+
+    def install(self, name: str, command: str) -> None:
+        """Create a program `name` that runs `command` with its arguments."""
+        program = self.directory / ".venv" / "bin" / name
+        program.parent.mkdir(parents=True, exist_ok=True)
+        program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        program.chmod(0o755)
+
+    def type(self, command: str) -> str:
+        """Run the command and return its output; variables that it exports are set for later commands."""
+        for shown, here in self.replaced.items():
+            command = command.replace(shown, here)
+        if not command.startswith("export "):
+            return self._run(command)
+        after = dict(line.split("=", 1) for line in self._run(f"{command}; env -0").split("\0") if "=" in line)
+        self.variables |= {name: after[name] for name in re.findall(r"(\w+)=", command)}
+        return ""
+
+    def _run(self, script: str) -> str:
+        kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
+        path = f"{self.directory / '.venv' / 'bin'}:{os.environ['PATH']}"
+        return subprocess.run(
+            ["/bin/bash", "-c", script],
+            cwd=self.directory,
+            env=kept | {"PYTHONPATH": str(ROOT), "PATH": path} | self.variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+            timeout=COMMAND_S,
+        ).stdout
+
+
+def docs(*names: str) -> str:
+    """Return the text of these pages in docs/, one after another."""
+    return "\n".join((ROOT / "docs" / f"{name}.md").read_text(encoding="utf-8") for name in names)
+
+
+def blocks(chapter: str = "", language: str = "", page: str = README) -> list[Block]:
+    """Return the fenced blocks of a page; of one chapter and one language if these are given."""
+    found, here = [], ""
+    for match in re.finditer(r"^## ([^\n]+)$|^```(\w+)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
+        here = match[1] or here
+        if match[2]:
+            found.append(Block(here, match[2], match[3]))
+    return [block for block in found if chapter in ("", block.chapter) and language in ("", block.language)]
+
+
+def exchanges(chapter: str, page: str = README) -> Iterator[Exchange]:
+    """Yield the commands in a chapter's sessions with their output."""
+    for block in blocks(chapter, "console", page):
+        for part in re.split(r"^\$ ", block.text, flags=re.MULTILINE)[1:]:
+            lines = part.splitlines()
+            last = next((n for n, line in enumerate(lines[1:], 1) if not line.startswith("> ")), len(lines))
+            command = "\n".join([lines[0], *(line.removeprefix("> ") for line in lines[1:last])])
+            yield Exchange(command, "\n".join(lines[last:]))
+
+
+def without_variations(text: str) -> str:
+    """Return the text with placeholders for what differs from run to run."""
+    text = text.replace(f"{Path(sys.executable).parent}/", ".venv/bin/")
+    for pattern, name in VARYING:
+        text = re.sub(pattern, name, text, flags=re.MULTILINE)
+    return "\n".join(line.rstrip() for line in text.strip().splitlines())
+
+
+def assert_shown(shown: str, output: str) -> None:
+    """Assert that a page shows this output; a line of three dots matches any lines."""
+    expected, found = without_variations(shown), without_variations(output)
+    lines = (r"(.*\n)*?" if line == "..." else re.escape(line) + "\n" for line in expected.splitlines())
+    assert re.fullmatch("".join(lines), found + "\n") or expected == found, f"shown:\n{expected}\n\noutput:\n{found}"
+
+
+def rehearse(terminal: Terminal, session: Iterable[Exchange]) -> None:
+    """Run each command and compare its output."""
+    for command, answer in session:
+        assert_shown(answer, terminal.type(command))

@@ -1,0 +1,29 @@
+"""Reads records through a source file, without Kafka."""
+
+import json
+
+from contracts.source_files import read_source_file
+from operations.relay.formats import Formats
+from operations.relay.publisher import encode_event
+from operations.relay.sources import Source
+from pipeline.runtime.settings import Settings
+from tests.support.pages import ROOT
+from tests.support.relay.records import (
+    message,
+)
+
+AT = "2026-06-07T10:15:30Z"
+
+
+def source(text, **settings):
+    if "\n" not in text:
+        text = (ROOT / "examples" / "sources" / f"{text}.yaml").read_text()
+    definition, errors = read_source_file(text, "t.yaml")
+    assert errors == []
+    return Source("t.yaml", definition, Formats(Settings(**settings)))
+
+
+def events(of, *record, **more):
+    mapped = of.read(message(*record, **more))
+    assert mapped.problem is None
+    return [json.loads(encode_event(event.fields)) for event in mapped.events]

@@ -1,0 +1,103 @@
+"""Compares what programs can use today with `interface.txt`, which lists what released versions had.
+
+The list has a line for each thing, such as `command dlq ls`, and below it a line for each member, such as an option. A
+`*` marks what a program must give. Members may be added and requirements dropped, but not the other way round.
+`make release` sets RELEASE=1, which adds what is new to the list.
+"""
+
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from tests.support import ROOT
+
+LIST: Final = ROOT / "tests" / "public_interface" / "interface.txt"
+REMEDY: Final = (
+    "Programs that were written for a released version need it. Keep it, or accept it in cli/former.py if it is a "
+    "setting, a command or an option. If it must go, remove its line from tests/public_interface/interface.txt, "
+    "and say in docs/upgrading.md what replaces it."
+)
+BY_DATA: Final = frozenset(
+    {
+        "by_variation",
+        "calls",
+        "counts",
+        "lag",
+        "means",
+        "next_steps",
+        "proposals",
+        "rates",
+        "totals",
+        "units",
+        "variations",
+    }
+)
+"""Fields of JSON output that are objects with a key for each topic, variation and the like."""
+
+
+def assert_kept(things: Mapping[str, Iterable[str]]) -> None:
+    """Assert that all things of these kinds are there, with the members that they had, and demand nothing more.
+
+    The first word of a thing is its kind.
+    """
+    kinds = {thing.split()[0] for thing in things}
+    gone = [thing for thing in _released() if thing.split()[0] in kinds and thing not in things]
+    assert not gone, f"gone: {', '.join(gone)}. {REMEDY}"
+    for thing, members in things.items():
+        _compare(thing, {*members})
+
+
+def assert_fields_kept(command: str, documents: Iterable[Any]) -> None:
+    """Assert the same for the fields of the JSON that a command prints. Objects without an example are not checked."""
+    objects: dict[str, set[str]] = {}
+    for document in documents:
+        _collect(document, "", objects)
+    now = {f"{place}.{name}" for place, names in objects.items() for name in names}
+    unseen = {path for path in _released().get(f"json {command}", set()) if path.rpartition(".")[0] not in objects}
+    _compare(f"json {command}", now | unseen)
+
+
+def _compare(thing: str, now: set[str]) -> None:
+    before = _released().get(thing, set())
+    if "RELEASE" in os.environ:
+        _release(thing, now | before)
+        return
+    gone = {name for name in before if not {name, _optional(name), f"{name}*"} & now}
+    demanded = {name for name in now - before if before and name != _optional(name)}
+    if thing.startswith(("client ", "api ")):  # a new method may have required arguments
+        new_methods = now - before
+        demanded = {name for name in demanded if name.rpartition(".")[0] not in new_methods}
+    assert not gone, f"gone from {thing}: {', '.join(sorted(gone))}. {REMEDY}"
+    assert not demanded, f"{thing} did not need {', '.join(sorted(demanded))}; make it optional"
+
+
+def _collect(value: Any, place: str, objects: dict[str, set[str]]) -> None:
+    """Add the names in each object below the value, by its place, such as `.checks[]`."""
+    if isinstance(value, list):
+        for each in value:
+            _collect(each, f"{place}[]", objects)
+    elif isinstance(value, dict):
+        by_data = place.rpartition(".")[2] in BY_DATA
+        if not by_data:
+            objects.setdefault(place, set()).update(value)
+        for name, each in value.items():
+            _collect(each, f"{place}.{'<name>' if by_data else name}", objects)
+
+
+def _optional(name: str) -> str:
+    return name.removesuffix("*")
+
+
+def _released() -> dict[str, set[str]]:
+    found: dict[str, set[str]] = {}
+    for block in LIST.read_text().split("\n\n"):
+        thing, *members = map(str.strip, block.strip().splitlines())
+        found[thing] = {*members}
+    return found
+
+
+def _release(thing: str, members: set[str]) -> None:
+    """Write the members of a thing to the list. What was optional once stays so."""
+    members = {name for name in members if name == _optional(name) or _optional(name) not in members}
+    released = sorted((_released() | {thing: members}).items())
+    LIST.write_text("\n".join("\n  ".join([name, *sorted(each)]) + "\n" for name, each in released))

@@ -1,0 +1,64 @@
+"""Runs the server of `evidence serve` in a thread, and sends it requests."""
+
+import asyncio
+import base64
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from threading import Event
+from typing import NamedTuple
+
+from operations.serve.server import serving
+from pipeline.runtime.settings import Settings
+from tests.support.waiting import until
+
+
+class Answer(NamedTuple):
+    """A response."""
+
+    status: int
+    text: str
+
+
+@contextmanager
+def served(lake: Path, prefix: str = "", **settings: str) -> Iterator[str]:
+    """Serve a lake on a free port of the loopback address; yield the address of the overview."""
+    started = Future[str]()
+    stop = Event()
+
+    async def run() -> None:
+        async with serving(Settings(lake=lake, **settings), "127.0.0.1", 0, prefix) as address:
+            started.set_result(address)
+            await asyncio.to_thread(stop.wait)
+
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(asyncio.run, run())
+        try:
+            yield started.result(30)
+        finally:
+            stop.set()
+            running.result()
+
+
+def get(address: str, headers: dict[str, str] | None = None) -> Answer:
+    request = urllib.request.Request(address, headers=headers or {})  # noqa: S310 - our own server
+    try:
+        response = urllib.request.urlopen(request, timeout=120)  # noqa: S310
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return Answer(response.status, response.read().decode())
+
+
+def overview(lake: Path) -> str:
+    """Return the overview of a lake, once all its readouts are computed."""
+    with served(lake) as address:
+        until(lambda: "Computing…" not in get(address).text, 120, "all readouts")
+        return get(address).text
+
+
+def login(password: str) -> dict[str, str]:
+    return {"Authorization": f"Basic {base64.b64encode(f'kim:{password}'.encode()).decode()}"}
