@@ -1,4 +1,4 @@
-"""Counts what became of the requests in the metric windows of entries."""
+"""Counts the requests, retries, fallbacks and failures in the metric window of each entry."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -13,8 +13,8 @@ from unit_metrics.unit_values.pairs import Events, Pairs, least
 from unit_metrics.unit_values.requests import find_last_attempts
 
 
-class _Roles:
-    """What each exposure is to its request. A request counts where its last attempt is."""
+class _AttemptRoles:
+    """The role of each exposure in its request. A request is counted at the time of its last attempt."""
 
     def __init__(self, exposures: Events) -> None:
         failed = exposures["failed"]
@@ -43,7 +43,7 @@ def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[
     for each column `ran_…`.
     """
     calls = entering.calls
-    roles = _Roles(calls)
+    roles = _AttemptRoles(calls)
     pairs = entering.beside(calls, range(max(windows)))
     requests = pairs.having(roles.is_last)
 
@@ -72,12 +72,12 @@ def describe_calls(entering: Entering, windows: Sequence[int], routes: Iterable[
     }
 
     within = {window: pairs.where(pairs.age < window) for window in windows}
-    for window, own in within.items():
-        steps = own.having(roles.is_answered)
+    for window, pairs_in_window in within.items():
+        steps = pairs_in_window.having(roles.is_answered)
         columns[f"steps_{window}"] = _small_counts(steps)
         columns[f"answers_{window}"] = _small_counts(steps.having(roles.is_last))
     for route, window in routes:
-        served = _preferring(within[window], roles.is_answered | roles.is_last)
+        served = _prefer_marked(within[window], roles.is_answered | roles.is_last)
         ran = served.having(calls["routes"] & (1 << route) > 0).counts
         columns[f"ran_{route}_{window}"] = np.rint(100.0 * ran / served.counts).astype(np.uint8)
     return columns
@@ -87,8 +87,8 @@ def _small_counts(pairs: Pairs) -> npt.NDArray[np.uint8]:
     return np.minimum(pairs.counts, MOST_COUNTED).astype(np.uint8)
 
 
-def _preferring(pairs: Pairs, is_marked: Booleans) -> Pairs:
-    """Return the pairs whose events have a mark, and all pairs of the entries without any."""
+def _prefer_marked(pairs: Pairs, is_marked: Booleans) -> Pairs:
+    """Return each entry's marked events, or all of its events if none is marked."""
     marked = pairs.having(is_marked)
     if marked.counts.all():
         return marked

@@ -43,7 +43,7 @@ WITH exposures AS (
     {% endif %}
 ),
 owned AS (
-    -- A row is one of these with the unit that is compared.
+    -- A row is an exposure with the ID of the unit that is compared.
     SELECT
         *,
         epoch_us(event_time) AS time,

@@ -1,6 +1,6 @@
 {# Expressions that turn texts and times into small numbers. #}
 
-{# The position of a text among some names; one after the last for any other text, and -1 for NULL. #}
+{# The index of `text` in `names`; the length of `names` for any other text, and -1 for NULL. #}
 {% macro position(text, names) -%}
 CASE {% for name in names %}WHEN {{ text }} = {{ name | literal }} THEN {{ loop.index0 }} {% endfor %}WHEN {{ text }} IS NOT NULL THEN {{ names | length }} ELSE -1 END::SMALLINT
 {%- endmacro %}

@@ -1,4 +1,4 @@
-"""A candidate beside control: their units, the weight of each, and whose metrics count."""
+"""Pairs a candidate with control: their units, the units' weights, and which metric values count."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 
 class Both(NamedTuple, Generic[_T]):
-    """Something of control, and the same of the candidate."""
+    """A pair of values: one for control and one for the candidate."""
 
     control: _T
     candidate: _T
@@ -76,29 +76,30 @@ class Cohort:
 
     @cached_property
     def request_weights(self) -> Both[Floats]:
-        """The same, but 0 for units that were only assigned, and made no request."""
+        """Like `weights`, but 0 for units that were only assigned, and made no request."""
         if all(group["calls"].all() for group in self.groups):
             return self.weights
-        return Both(*(own * (group["calls"] > 0) for group, own in zip(self.groups, self.weights, strict=True)))
+        return Both(*(weights * (group["calls"] > 0) for group, weights in zip(self.groups, self.weights, strict=True)))
 
     @cached_property
     def stops(self) -> Both[list[Span]]:
         """The times in which each variation got no traffic while others did, as after a rollback or a full rollout."""
-        traffic, times = self.history.traffic, self.history.traffic.slot_times
-        everything = traffic.by_slot(np.ones(len(traffic.calls), bool))
+        traffic = self.history.traffic
+        times = self.history.traffic.slot_times
+        all_calls = traffic.by_slot(np.ones(len(traffic.calls), bool))
 
-        # A unit's calls come together, so it takes more of them to be sure.
+        # A unit's calls come in bursts, so more calls must be absent before a stop is significant.
         calls = np.concatenate([group["attempts"] + group["evaluations"] for group in self.groups]).astype(np.float32)
         burst = float(calls @ calls / max(calls.sum(), 1)) or 1.0
 
         def stops_of(name: str) -> Iterator[Span]:
-            for run in find_stops(everything, traffic.by_slot(traffic.of(name)), burst):
+            for run in find_stops(all_calls, traffic.by_slot(traffic.of(name)), burst):
                 yield Span(int(times[run.start]), int(times[run.stop]) if run.stop < len(times) else ALWAYS.until)
 
         return Both(*([*stops_of(name)] for name in self.names))
 
     def map(self, function: Callable[..., _T], *arguments: Iterable[object]) -> Both[_T]:
-        """Call a function with the arguments of control, and at the same time with those of the candidate."""
+        """Call a function with control's arguments and with the candidate's, in parallel."""
         return Both(*map_in_threads(function, *arguments, rows=min(len(group) for group in self.groups)))
 
     def measure(self, metric: Metric | Ratio, *, so_far: bool = False) -> Measurement:
@@ -110,45 +111,48 @@ class Cohort:
             numerator, denominator = (self.measure(part, so_far=so_far) for part in metric.parts)
             worse = max(numerator, denominator, key=lambda part: (part.uncovered_units, part.pending_units))
             stopped_since = Both(
-                *(one or other for one, other in zip(numerator.stopped_since, denominator.stopped_since, strict=True))
+                *(
+                    first or second
+                    for first, second in zip(numerator.stopped_since, denominator.stopped_since, strict=True)
+                )
             )
             return replace(
                 worse, values=Both(*map(ratio_of, numerator.values, denominator.values)), stopped_since=stopped_since
             )
 
         duration = _time_to_settle(metric) if so_far else metric.window_us
-        interrupted = [] if so_far else self._interrupted(metric)
+        interrupted = [] if so_far else self._find_interrupted(metric)
         left_out = [Span(0, self.horizon.known_since(metric, self.history)), *interrupted]
 
         per_step = reports_each_step(self.groups.control, metric)
 
         def measure_group(group: Group, weights: Floats) -> tuple[Values, int]:
-            counts = np.ones(len(group), bool)
+            is_included = np.ones(len(group), bool)
             for span in left_out:
-                counts[group.rows_in(span)] = False
+                is_included[group.rows_in(span)] = False
             has_ended = group.entered_at <= self.horizon.known_until(metric, group["partition"]) - duration
-            pending_units = int(np.count_nonzero(weights[counts & ~has_ended]))
-            return values_of(group, metric, counts & has_ended, per_step=per_step), pending_units
+            pending_units = int(np.count_nonzero(weights[is_included & ~has_ended]))
+            return values_of(group, metric, is_included & has_ended, per_step=per_step), pending_units
 
         measured = self.map(measure_group, self.groups, self.weights)
-        values = Both(*(own for own, _ in measured))
+        values = Both(*(group_values for group_values, _ in measured))
         pending_units = sum(pending for _, pending in measured)
         uncovered, stopped_since = self._find_uncovered(metric, values)
         uncovered_units = 0
-        for group, own, weights in zip(self.groups, values, self.weights, strict=True):
+        for group, group_values, weights in zip(self.groups, values, self.weights, strict=True):
             for rows in map(group.rows_in, uncovered):
-                uncovered_units += int(np.count_nonzero(weights[rows][own.is_due[rows]]))
-                own.is_due[rows] = False
+                uncovered_units += int(np.count_nonzero(weights[rows][group_values.is_due[rows]]))
+                group_values.is_due[rows] = False
         return Measurement(values, uncovered, uncovered_units, pending_units, stopped_since, interrupted)
 
-    def _interrupted(self, metric: Metric) -> list[Span]:
-        """Return the entry times of the windows that a stop cuts short in one variation. They are dropped in both."""
-        reach = min(metric.window_us, self._activity)
+    def _find_interrupted(self, metric: Metric) -> list[Span]:
+        """Return the entry times of windows that a traffic stop cuts short. Both variations drop these units."""
+        active_time = min(metric.window_us, self._active_duration)
         times = [self.history.span.until, *(stop.since for stops in self.stops for stop in stops)]
-        return [Span(time - reach, time) for time in times]
+        return [Span(time - active_time, time) for time in times]
 
     @cached_property
-    def _activity(self) -> int:
+    def _active_duration(self) -> int:
         """How long after their entry 99% of units have made their last call: minutes for conversations, in µs."""
         seconds = np.concatenate([group["active_seconds"] for group in self.groups])
         active = seconds[seconds > 0]
@@ -162,24 +166,27 @@ class Cohort:
     def _find_uncovered(self, metric: Metric, values: Both[Values]) -> tuple[list[Span], Both[int | None]]:
         """Return the entry times for which a source lacks rows, and since when it has none for one variation."""
         units, rows = np.zeros((2, 2, len(self._minutes.starts)), np.int64)
-        for side, (group, own) in enumerate(zip(self.groups, values, strict=True)):
-            units[side] = self._minutes.count(group.entered_at, own.is_due)
-            rows[side] = self._minutes.count(group.entered_at, own.is_due & own.is_read)
+        for side, (group, group_values) in enumerate(zip(self.groups, values, strict=True)):
+            units[side] = self._minutes.count(group.entered_at, group_values.is_due)
+            rows[side] = self._minutes.count(group.entered_at, group_values.is_due & group_values.is_read)
 
         has_units = units.any(axis=0)
-        starts, units, rows = self._minutes.starts[has_units], units[:, has_units], rows[:, has_units]
+        starts = self._minutes.starts[has_units]
+        units = units[:, has_units]
+        rows = rows[:, has_units]
         runs = find_silences(units.sum(axis=0), rows.sum(axis=0))
 
         stopped_since: list[int | None] = [None, None]
-        has_cleared = any((own.is_read & (own.total == 0)).any() for own in values)
+        has_cleared = any((group_values.is_read & (group_values.total == 0)).any() for group_values in values)
         for side in np.flatnonzero(must_deliver(metric, has_cleared=has_cleared)).tolist():
             own_runs = find_own_silences(units[side], rows[side], units[1 - side], rows[1 - side])
-            runs += own_runs if metric.missing is not None else []  # without it, such units have no value anyway
+            if metric.missing is not None:  # otherwise, units without rows have no value anyway
+                runs += own_runs
             if own_runs and own_runs[-1].stop == len(starts):
                 stopped_since[side] = int(starts[own_runs[-1].start])
         spans = [Span(int(starts[run.start]), int(starts[run.stop - 1]) + MINUTE) for run in runs]
 
-        # A long window has rows on either side of missing days. It is unknown if they are over a quarter of it.
+        # A long window spans missing days. Its value is unknown if those days are over a quarter of the window.
         quarter = metric.window_us // 4
         for days in self.horizon.missing_days.get(metric.name, ()) if len(starts) else ():
             span = Span(days.since - 3 * quarter, days.until - quarter).within(
@@ -187,13 +194,14 @@ class Cohort:
             )
             if days.length > quarter and span.length:
                 spans.append(span)
-        return _merged(spans), Both(*stopped_since)
+        return _merge_overlapping(spans), Both(*stopped_since)
 
 
 def must_deliver(metric: Metric, *, has_cleared: bool) -> Both[bool]:
-    """Return of which variations a silence is a gap. Any other silence may be a result.
+    """Return for each variation whether a time without rows is missing data, rather than a real result.
 
-    `has_cleared` is whether the source has ever reported a 0 or `false`. A guardrail that has not only reports harm.
+    `has_cleared` is whether the source has ever reported a 0 or `false`. A guardrail that never did so reports only
+    harm, so its silence is a result.
     """
     if metric.missing is None:
         return Both(control=True, candidate=True)
@@ -202,7 +210,7 @@ def must_deliver(metric: Metric, *, has_cleared: bool) -> Both[bool]:
     return Both(metric.goal == "increase", metric.goal == "decrease")  # the silence that would flatter the candidate
 
 
-def _merged(spans: Sequence[Span]) -> list[Span]:
+def _merge_overlapping(spans: Sequence[Span]) -> list[Span]:
     merged: list[Span] = []
     for span in sorted(spans):
         if merged and span.since <= merged[-1].until:
@@ -213,7 +221,10 @@ def _merged(spans: Sequence[Span]) -> list[Span]:
 
 
 def is_awaited(metric: Metric) -> bool:
-    """Return whether a metric is the share of units with a success. A slower variation seems worse so far."""
+    """Return whether a metric is the share of units with a success.
+
+    Until the metric windows end, a variation whose successes come later looks worse than it is.
+    """
     return metric.kind == "proportion" and metric.goal == "increase" and traits(metric.aggregate).grows
 
 

@@ -22,20 +22,23 @@ from unit_metrics.population.progress import Progress, no_progress
 from unit_metrics.population.threads import map_in_threads
 from unit_metrics.population.traffic import Span
 
-_MANY: Final = 1_000_000  # entries, which take about 200 MB
+_MIN_ENTRIES_TO_RELEASE: Final = 1_000_000  # entries, which take about 200 MB
 
 Percentages = npt.NDArray[np.uint8]
 
 
 @dataclass(frozen=True)
 class Entries:
-    """Columns with one row per entry, ordered by variation and time. `entering.py` and `measuring.py` define them."""
+    """Columns with one row per entry, ordered by variation and time. `call_counts` and `measuring` define them."""
 
     query: EntryQuery
     columns: Mapping[str, Any]
-    """Texts are `Coded`, lists and IDs are Arrow arrays, and all others NumPy arrays, with NaN for no value."""
+    """Texts are dictionary-encoded, and lists and IDs are Arrow arrays.
+
+    The rest are NumPy arrays, with NaN for no value.
+    """
     variations: Mapping[str, slice]
-    """The rows of each."""
+    """The rows of each variation."""
     metric_columns: Mapping[str, str]
 
     @classmethod
@@ -47,25 +50,25 @@ class Entries:
         progress: Progress = no_progress,
     ) -> Self:
         reader = EntryReader(connection, history, query, progress)
-        unordered = _collect(reader.read())
-        _release(pa.system_memory_pool(), len(unordered["entered_at"]))  # also what DuckDB has freed
+        unordered = _collect_columns(reader.read())
+        _release_memory(pa.system_memory_pool(), len(unordered["entered_at"]))  # also what DuckDB has freed
 
         variation = Coded(unordered.pop("variation").to_numpy(), reader.variations)
         order, variations = _find_order(variation, unordered["entered_at"].to_numpy())
         names = {column.metric.name: column.name for column in reader.columns}
-        return cls(query, _in_order(unordered, order), variations, names)
+        return cls(query, _sort_columns(unordered, order), variations, names)
 
     def group(self, variation: str, scope: str) -> "Group":
         """Return the units that entered a scope in a variation."""
         bit = 1 << [*self.query.scopes].index(scope)
-        own = self.variations.get(variation, slice(0, 0))
-        is_member = (self.columns["scopes"][own] & bit) > 0
+        rows = self.variations.get(variation, slice(0, 0))
+        is_member = (self.columns["scopes"][rows] & bit) > 0
 
         count = int(np.count_nonzero(is_member))
         first = int(is_member.argmax()) if count else 0
         if is_member[first : first + count].all():  # a slice copies nothing
-            return Group(self, slice(own.start + first, own.start + first + count))
-        return Group(self, (own.start + np.flatnonzero(is_member)).astype(np.int32))
+            return Group(self, slice(rows.start + first, rows.start + first + count))
+        return Group(self, (rows.start + np.flatnonzero(is_member)).astype(np.int32))
 
 
 @dataclass(frozen=True)
@@ -111,17 +114,17 @@ class Group:
         return self[column] if column in self.entries.columns else None
 
     def answers(self, window: int, *, per_step: bool = False) -> npt.NDArray[np.uint8]:
-        """Return how many of each unit's requests or steps in a metric window were answered, up to `MOST_COUNTED`."""
+        """Return how many of each unit's requests or steps in a metric window were answered, up to `MAX_COUNT`."""
         counts: npt.NDArray[np.uint8] = self[f"steps_{window}" if per_step else f"answers_{window}"]
         return counts
 
     def ran(self, variation: str, window: int) -> Percentages:
-        """Return how many of each unit's calls in a metric window ran a variation's route."""
+        """Return the percentage of each unit's calls in a metric window that ran a variation's route."""
         percentages: Percentages = self[f"ran_{self.entries.query.variations.index(variation)}_{window}"]
         return percentages
 
 
-def _collect(slices: Iterable[pa.Table]) -> dict[str, pa.ChunkedArray]:
+def _collect_columns(slices: Iterable[pa.Table]) -> dict[str, pa.ChunkedArray]:
     """Return the columns; texts other than IDs become dictionary codes as they come, which saves most of the memory."""
     chunks: dict[str, list[pa.Array]] = {}
     for table in slices:
@@ -140,11 +143,11 @@ def _find_order(variation: Coded, entered_at: Integers) -> tuple[Integers, dict[
 
     parts = map_in_threads(rows_by_time, range(len(variation.values)), rows=len(entered_at))
     limits = pairwise(accumulate(map(len, parts), initial=0))
-    places = {name: slice(*own) for name, own in zip(variation.values, limits, strict=True)}
-    return np.concatenate([np.zeros(0, np.int64), *parts]), places
+    rows_by_variation = {name: slice(*bounds) for name, bounds in zip(variation.values, limits, strict=True)}
+    return np.concatenate([np.zeros(0, np.int64), *parts]), rows_by_variation
 
 
-def _in_order(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[str, Any]:
+def _sort_columns(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[str, Any]:
     """Sort the columns. Empties `unordered` on the way, so that few columns exist twice."""
 
     def sort(name: str) -> Any:  # noqa: ANN401 - the type depends on the column
@@ -152,16 +155,16 @@ def _in_order(unordered: dict[str, pa.ChunkedArray], order: Integers) -> dict[st
         if isinstance(column, np.ndarray) and len(column) and column.min() == column.max():
             return np.broadcast_to(column[:1].copy(), len(column))  # most incidents never occur
         column = _take(column, order)
-        _release(pa.default_memory_pool(), len(order))
+        _release_memory(pa.default_memory_pool(), len(order))
         return column
 
     names = [*unordered]
     return dict(zip(names, map_in_threads(sort, names, rows=len(order)), strict=True))
 
 
-def _release(pool: pa.MemoryPool, entries: int) -> None:
-    """Return free memory to the system, if there are many entries. To get it back takes time."""
-    if entries > _MANY:
+def _release_memory(pool: pa.MemoryPool, entries: int) -> None:
+    """Return free memory to the system, but only for many entries, because allocating it again takes time."""
+    if entries > _MIN_ENTRIES_TO_RELEASE:
         pool.release_unused()
 
 

@@ -28,8 +28,8 @@ from unit_metrics.unit_values.entering import Entering, count_members
 from unit_metrics.unit_values.measuring import measure
 from unit_metrics.unit_values.pairs import number_units
 
-_BATCH: Final = 250_000  # rows
-_MOST_THREADS: Final = 4  # each holds the arrays of one slice
+_BATCH_ROWS: Final = 250_000
+_MAX_THREADS: Final = 4  # each holds the arrays of one slice
 
 _SPANS: Final = pa.list_(pa.list_(pa.int64()))
 
@@ -39,9 +39,9 @@ class EntryQuery:
     """Which entries to read."""
 
     scopes: Mapping[str, Sequence[Span]]
-    """By name; at most eight. A unit has one entry in each scope in which it was exposed."""
+    """The time spans of at most eight named scopes. A unit has one entry in each scope in which it was exposed."""
     variations: Sequence[str]
-    """Those that are compared; control is first."""
+    """The compared variations; control is first."""
     unit: str | None = None
     """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
     attributes: Sequence[str] = ()
@@ -54,7 +54,7 @@ class EntryQuery:
     with_ids: bool = False
     """Whether entries have the ID of their unit, and the single values of all metrics that compare calls."""
     only: str | None = None
-    """The ID of a unit, to read no others."""
+    """If set, only the unit with this ID is read."""
 
     @property
     def scope_bits(self) -> Iterator[tuple[int, int]]:
@@ -84,7 +84,7 @@ class EntryReader:
 
     def read(self) -> Iterator[pa.Table]:
         """Yield the entries with their metrics, in at least one table."""
-        scans = [render(f"population/{name}.sql", **self._values) for name in ("calls", "readings")]
+        scans = [render(f"population/{name}.sql", **self._template_variables) for name in ("calls", "readings")]
         meter = Meter(self.progress, "Reading events", 2 * self._call_count)  # there is about one outcome per call
 
         # Each scan runs in a thread of ours, and DuckDB's own threads get only the spare cores: to hand rows from one
@@ -95,7 +95,7 @@ class EntryReader:
                 return stack.enter_context(sliced(meter.watch(self._stream(cursor, query)), self._slice_count))
 
             calls, readings = together(self.connection, scan, scans)
-            pool = ThreadPoolExecutor(min(cores, _MOST_THREADS))
+            pool = ThreadPoolExecutor(min(cores, _MAX_THREADS))
             stack.callback(pool.shutdown, cancel_futures=True)
             reduced = pool.map(lambda number: self._reduce(calls(number), readings(number)), range(self._slice_count))
             for number, entries in enumerate(reduced, 1):
@@ -125,7 +125,7 @@ class EntryReader:
 
     def _stream(self, connection: duckdb.DuckDBPyConnection, query: str) -> pa.RecordBatchReader:
         connection.register("reported_routes", self._routes)
-        return connection.sql(query).to_arrow_reader(_BATCH)
+        return connection.sql(query).to_arrow_reader(_BATCH_ROWS)
 
     @cached_property
     def _routes(self) -> pa.Table:
@@ -149,9 +149,11 @@ class EntryReader:
             if isinstance(metric, Metric) and metric.unit == unit
         }
         sources = sources_of(metrics, [version.contract for version in self.history.versions], self.query.by_unit)
-        own = [source for source in sources if source.unit == unit]
-        events = next((source for source in own if source.table is None), Source("events_source", unit, None, ()))
-        return [events, *(source for source in own if source.table)]
+        unit_sources = [source for source in sources if source.unit == unit]
+        events = next(
+            (source for source in unit_sources if source.table is None), Source("events_source", unit, None, ())
+        )
+        return [events, *(source for source in unit_sources if source.table)]
 
     @cached_property
     def _windows(self) -> list[int]:
@@ -159,13 +161,13 @@ class EntryReader:
 
     @cached_property
     def _routes_and_windows(self) -> list[tuple[int, int]]:
-        """Control's route is asked for in the flag's window alone."""
+        """The route and window of each `ran_…` column. Control needs only the window of the flag."""
         return [(0, self.history.contract.window_us), *product(range(1, len(self.query.variations)), self._windows)]
 
     @cached_property
-    def _values(self) -> dict[str, object]:
-        """What the templates may name."""
-        contract, traffic = self.history.contract, self.history.traffic
+    def _template_variables(self) -> dict[str, object]:
+        contract = self.history.contract
+        traffic = self.history.traffic
         named_units = filter(None, traffic.unit.values)
         return {
             "query": self.query,

@@ -1,7 +1,7 @@
-"""The history of one experiment: what its flag file says today, and what earlier versions and the traffic add to that.
+"""The history of one experiment, from its current flag file, the file's earlier versions, and the traffic.
 
-The worker records what happened, and the current flag file interprets it. Earlier versions only say when something else
-ran, and which split was declared at the time.
+The worker records what happened, and the current flag file interprets it. Earlier versions only show when a different
+route ran, and which split was declared at the time.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -81,7 +81,7 @@ class History:
         versions = [
             Version(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in contracts
         ]
-        history = cls(versions, _newest(versions, experiment), traffic)
+        history = cls(versions, _newest_contract(versions, experiment), traffic)
         return replace(history, contract=replace(history.contract, variations=history.tested_routes()))
 
     def as_of(self, version: str) -> Self:
@@ -92,7 +92,7 @@ class History:
     @cached_property
     def own_versions(self) -> list[Version]:
         """The versions of this experiment, oldest first."""
-        return [each for each in self.versions if each.contract.experiment_key == self.contract.experiment_key]
+        return [version for version in self.versions if version.contract.experiment_key == self.contract.experiment_key]
 
     @property
     def epoch(self) -> int:
@@ -102,37 +102,43 @@ class History:
     @cached_property
     def span(self) -> Span:
         """The time between the flag's previous experiment and its next one."""
-        later = [each.contract for each in self.versions[self._position(self.contract) :]]
-        following = next((each for each in later if _is_other_experiment(each, self.contract)), None)
+        later = [version.contract for version in self.versions[self._position(self.contract) :]]
+        following = next((contract for contract in later if _is_other_experiment(contract, self.contract)), None)
         return Span(self._start_of(self.contract), self._start_of(following) if following else ALWAYS.until)
 
     def since(self, candidate: str) -> int:
-        """Return when a candidate's comparison with control began: after another difference had last run."""
+        """Return when a candidate's comparison began: after the last call with a replaced route or assignment unit."""
         traffic = self.traffic
         is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
         is_other_unit = traffic.version.paired(traffic.unit).where(self._is_replaced_unit)
-        is_outdated = (self._ran_route_replaced_in(self._same_test(candidate)) & is_compared) | is_other_unit
-        before = traffic.extent(is_outdated & self._test.contains(traffic.last))
+        is_outdated = (
+            self._ran_route_replaced_in(self._contracts_of_same_test(candidate)) & is_compared
+        ) | is_other_unit
+        before = traffic.extent(is_outdated & self._test_span.contains(traffic.last))
         return before.until if before else self.span.since
 
     def shared_changes(self, candidate: str) -> list[int]:
         """Return the times at which the routes of control and a candidate changed alike."""
-        steps = pairwise(self._same_test(candidate))
+        steps = pairwise(self._contracts_of_same_test(candidate))
         times = (self._switched_at(before, after) for before, after in steps if before.variations != after.variations)
         return [time for time in times if time is not None]
 
     def planned_routes(self, variation: str) -> list[Route]:
-        """Return a variation's routes from before shared changes, and last its present one."""
+        """Return the routes that a variation had before each shared change, followed by its current route."""
         candidates = [*self.candidates()] if variation == self.contract.control else [variation]
-        contracts = [contract for candidate in candidates for contract in self._same_test(candidate)]
+        contracts = [contract for candidate in candidates for contract in self._contracts_of_same_test(candidate)]
         return [contract.variations[variation] for contract in (*contracts, self.contract)]
 
     def tested_routes(self) -> dict[str, Route]:
         """Return the routes of the current flag file, except for what a cleanup has removed or replaced."""
         routes = dict(self.contract.variations)
-        tested = [each.contract for each in self.own_versions if each.used and each.used.since < self._test.until]
-        has_ended = self.traffic.last.max(initial=0) >= self._test.until
-        is_of_test = self._test.contains(self.traffic.last)
+        tested = [
+            version.contract
+            for version in self.own_versions
+            if version.used and version.used.since < self._test_span.until
+        ]
+        has_ended = self.traffic.last.max(initial=0) >= self._test_span.until
+        is_of_test = self._test_span.contains(self.traffic.last)
 
         for contract in reversed(tested):
             for name, route in contract.variations.items():
@@ -169,11 +175,12 @@ class History:
         """The splits that the experiment has declared, oldest first; none if its flag file has none today."""
         allocations: list[Allocation] = []
         for version in self.own_versions if self.contract.allocation else ():
-            shares, used = version.contract.allocation, version.used
+            shares = version.contract.allocation
+            used = version.used
             if version.contract != self.contract and not _was_in_test(version):
                 used = None
             if allocations and allocations[-1].shares == shares:
-                used = _hull(allocations.pop().used, used)
+                used = _enclosing_span(allocations.pop().used, used)
             if shares:
                 allocations.append(Allocation(shares, used))
         return allocations
@@ -194,14 +201,14 @@ class History:
                 yield name
 
     @cached_property
-    def _test(self) -> Span:
+    def _test_span(self) -> Span:
         """The time of the experiment, up to the end of its A/B test."""
         tests = self.during(["ab"])
         is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}
         return Span(self.span.since, tests[-1].until) if is_over else self.span
 
-    def _same_test(self, candidate: str) -> list[Contract]:
-        """Return the current flag file, after versions of it with the routes from before each shared change."""
+    def _contracts_of_same_test(self, candidate: str) -> list[Contract]:
+        """Return a copy of the current contract with the routes before each shared change, then the contract itself."""
         today = self.contract
         contracts = []
         for version in self.own_versions:
@@ -217,8 +224,8 @@ class History:
         traffic = self.traffic
         ran = traffic.variation.paired(traffic.route)
         answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
-        old = answers * ran.where(partial(_plans, before))
-        new = answers * ran.where(partial(_plans, after))
+        old = answers * ran.where(partial(_is_planned_route, before))
+        new = answers * ran.where(partial(_is_planned_route, after))
 
         lead_of_old = np.cumsum(old - new)
         return int(traffic.last[lead_of_old.argmax()]) + 1 if lead_of_old.max(initial=0) else None
@@ -228,8 +235,8 @@ class History:
 
     def _start_of(self, contract: Contract) -> int:
         """Return when an experiment took over from the one before it; 0 for a flag's first."""
-        earlier = [each.contract for each in self.versions[: self._position(contract)]]
-        others = [each for each in earlier if _is_other_experiment(each, contract)]
+        earlier = [version.contract for version in self.versions[: self._position(contract)]]
+        others = [previous for previous in earlier if _is_other_experiment(previous, contract)]
         used = self.traffic.extent(_read_under(self.traffic, others))
         if used is None:
             return ALWAYS.since
@@ -246,27 +253,31 @@ class History:
         """Return which calls ran a route that only an earlier flag file planned. Correcting a name replaces nothing."""
         traffic = self.traffic
         ran = traffic.variation.paired(traffic.route)
-        is_current = np.logical_or.reduce([ran.where(partial(_plans, contract)) for contract in current])
+        is_current = np.logical_or.reduce([ran.where(partial(_is_planned_route, contract)) for contract in current])
         is_replaced = np.zeros(len(is_current), bool)
         was_ever_planned = np.zeros(len(is_current), bool)
         for version in self.versions[: self._position(self.contract)]:
-            was_planned = ran.where(partial(_plans, version.contract)) & ~is_current & ~traffic.is_incident
+            was_planned = ran.where(partial(_is_planned_route, version.contract)) & ~is_current & ~traffic.is_incident
             is_replaced |= was_planned & _read_under(traffic, [version.contract])
             was_ever_planned |= was_planned
 
         # If the file was edited early, the old route goes on until the new one first runs.
         shows_route = ~traffic.is_incident & ~traffic.is_evaluation
         for name in self.contract.variations:
-            own = traffic.of(name)
-            if old := traffic.extent(is_replaced & own):
-                new = traffic.extent(is_current & own & shows_route & (traffic.first >= old.until))
-                is_replaced |= was_ever_planned & own & (traffic.last < (new.since if new else ALWAYS.until))
+            is_variation = traffic.of(name)
+            if old := traffic.extent(is_replaced & is_variation):
+                new = traffic.extent(is_current & is_variation & shows_route & (traffic.first >= old.until))
+                is_replaced |= was_ever_planned & is_variation & (traffic.last < (new.since if new else ALWAYS.until))
         return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
 
-    def _is_replaced_unit(self, version: str, named: str | None) -> bool:
-        then = self._by_version[version].unit
-        now = self.contract.unit
-        return None not in {then, now} and then != now and (named is None or unit_kind(named) == then)
+    def _is_replaced_unit(self, version: str, reported_unit: str | None) -> bool:
+        previous_unit = self._by_version[version].unit
+        current_unit = self.contract.unit
+        return (
+            None not in {previous_unit, current_unit}
+            and previous_unit != current_unit
+            and (reported_unit is None or unit_kind(reported_unit) == previous_unit)
+        )
 
     @cached_property
     def _by_version(self) -> dict[str, Contract]:
@@ -278,29 +289,31 @@ def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
     return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
 
 
-def _newest(versions: Sequence[Version], experiment: str | None) -> Contract:
-    by_key = {each.contract.experiment_key: each.contract for each in versions if each.contract.experiment_key}
+def _newest_contract(versions: Sequence[Version], experiment: str | None) -> Contract:
+    experiments = [version.contract for version in versions if version.contract.experiment_key]
     if experiment is None:
-        contracts = [each.contract for each in versions]
-        return next((each for each in reversed(contracts) if each.experiment_key), contracts[-1])
+        return experiments[-1] if experiments else versions[-1].contract
+
+    by_key = {str(contract.experiment_key): contract for contract in experiments}
     if experiment not in by_key:
         flag_key = versions[-1].contract.flag_key
         raise UnknownExperiment(f"{flag_key} has no experiment {experiment}; it has: {', '.join(by_key) or 'none'}")
     return by_key[experiment]
 
 
-def _is_other_experiment(one: Contract, other: Contract) -> bool:
-    return one.experiment_key not in {None, other.experiment_key}
+def _is_other_experiment(contract: Contract, other: Contract) -> bool:
+    return contract.experiment_key not in {None, other.experiment_key}
 
 
-def _plans(contract: Contract, variation: str, ran: tuple[str, str, str, str]) -> bool:
+def _is_planned_route(contract: Contract, variation: str, report: tuple[str, str, str, str]) -> bool:
     route = contract.variations.get(variation)
-    return route is not None and not route.drift(*ran)
+    return route is not None and not route.drift(*report)
 
 
 def _was_in_test(version: Version) -> bool:
     """Return whether a version was in force while its own states said `ab`; others may declare a canary's split."""
-    contract, used = version.contract, version.used
+    contract = version.contract
+    used = version.used
     if used is None or not contract.states:
         return True
     changes = [since for _, since in contract.states if used.since < since < used.until]
@@ -312,7 +325,7 @@ def _read_under(traffic: Traffic, contracts: Collection[Contract]) -> Booleans:
     return traffic.version.where(versions.__contains__)
 
 
-def _hull(one: Span | None, other: Span | None) -> Span | None:
-    if one is None or other is None:
-        return one or other
-    return Span(min(one.since, other.since), max(one.until, other.until))
+def _enclosing_span(first: Span | None, second: Span | None) -> Span | None:
+    if first is None or second is None:
+        return first or second
+    return Span(min(first.since, second.since), max(first.until, second.until))

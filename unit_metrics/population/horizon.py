@@ -1,4 +1,4 @@
-"""How far the rows that metrics read are complete, and from when on they are still there."""
+"""Finds the time range in which each metric's rows are complete: after retention, and before the watermark."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,7 +25,7 @@ _PARTITIONS: Final = """
     )
     SELECT
         partition,
-        -- After a move to fewer partitions, the others have taken over the units of those that are gone.
+        -- After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
         coalesce(epoch_us(if(seq IS NULL, (SELECT min(watermark) FROM manifests), watermark)), 0),
         coalesce(epoch_us(until), 0),
         coalesce(epoch_us(last_call), 0)
@@ -51,12 +51,12 @@ _WEEKEND: Final = {2, 3}  # of days since 1970, modulo 7
 
 @dataclass(frozen=True, slots=True)
 class Horizon:
-    """The limits of what is known of a flag's metrics. Times are in µs."""
+    """The time range in which the data of a flag's metrics is complete. Times are in µs."""
 
     by_partition: Integers
-    """The time up to which all events are in the lake. The last one is for any further partitions, which are gone."""
+    """The time up to which all events are in the lake. The last element applies to removed partitions."""
     watermark: int
-    """Of the slowest partition. Windows that were closed early do not advance it."""
+    """The watermark of the slowest partition. Windows that were closed early do not advance it."""
     by_table: Mapping[str, int]
     """The time of the newest row of each metric's table, which may be from last night."""
     unread: Mapping[str, str]
@@ -104,7 +104,7 @@ class Horizon:
         return self.by_partition.take(partitions, mode="clip")
 
     def complete_until(self, metric: Metric) -> int:
-        """Return the same for all units."""
+        """Return up to when a metric's rows are complete for all units."""
         return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
 
     def known_since(self, metric: Metric, history: History) -> int:
@@ -114,12 +114,12 @@ class Horizon:
         if metric.per_call or metric.unit or (metric.reads, metric.event) in self.by_unit:
             return self.events_since
 
-        without = [
+        ends_of_versions_without_metric = [
             version.used.until
             for version in history.versions
-            if version.used and not any(is_same_question(metric, each) for each in version.contract.fact_metrics)
+            if version.used and not any(is_same_question(metric, stored) for stored in version.contract.fact_metrics)
         ]
-        return min(self.events_since, max(without, default=0))
+        return min(self.events_since, max(ends_of_versions_without_metric, default=0))
 
 
 def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> Integers:
@@ -141,17 +141,19 @@ def _complete_until(connection: duckdb.DuckDBPyConnection, history: History) -> 
 
 def _rows_by_day(connection: duckdb.DuckDBPyConnection, history: History) -> Iterator[tuple[str, dict[int, int]]]:
     """Yield each metric with a window of over a day, and how many rows its source has on each day since 1970."""
-    metrics = [each for each in history.contract.all_metrics if isinstance(each, Metric) and each.window_us > DAY]
-    of_events = []
+    metrics = [
+        metric for metric in history.contract.all_metrics if isinstance(metric, Metric) and metric.window_us > DAY
+    ]
+    event_counts = []
     if any(metric.reads == "outcome" for metric in metrics):
-        of_events = connection.execute(_DAYS, {"flag_key": history.contract.flag_key}).fetchall()
+        event_counts = connection.execute(_DAYS, {"flag_key": history.contract.flag_key}).fetchall()
 
     for metric in metrics:
         if metric.table:
             query = f"SELECT epoch_us(event_time) // {DAY}, count(*) FROM {relation(metric)} GROUP BY 1"  # noqa: S608 - our own name
             yield metric.name, dict(connection.sql(query).fetchall())
         elif metric.reads == "outcome":
-            yield metric.name, {day: rows for event, day, rows in of_events if event == metric.event}
+            yield metric.name, {day: rows for event, day, rows in event_counts if event == metric.event}
 
 
 def _find_missing_days(by_day: Mapping[int, int], history: History) -> list[Span]:

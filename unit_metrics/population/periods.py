@@ -16,11 +16,11 @@ from contracts.durations import MINUTE
 from sinks.formats.arrays import Booleans, Integers, is_first
 from unit_metrics.population.silences import find_silences
 
-_CLEAR_CHANGE: Final = 12.0
+_MIN_LIKELIHOOD_GAIN: Final = 12.0
 """The log-likelihood that a cut must gain; a constant split reaches it in about one test of 10,000."""
 
-_STRAGGLERS: Final = 0.005
-"""A variation with a smaller share of a period is switched off in it, if it has had more."""
+_MIN_ACTIVE_SHARE: Final = 0.005
+"""Below this share of a period's units, a variation counts as switched off, if it once had ten times its share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +29,12 @@ class Period:
 
     since: int
     until: int
-    """From the minute of its first unit to the end of that of its last, in µs."""
+    """From the start of the first unit's minute to the end of the last unit's minute, in µs."""
     control: int
     candidate: int
-    """The units that entered each."""
+    """How many units entered each variation."""
     weight: float
-    """n0·n1/(n0+n1), the inverse of the variance of its difference; 0 if one of the two was switched off."""
+    """The inverse-variance weight n0·n1/(n0+n1), such as 90 for 900 and 100 units; 0 if a variation was off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class Minutes:
 
     @classmethod
     def of(cls, *entry_times: Integers) -> "Minutes":
-        """Take ascending times."""
+        """Collect the minutes from arrays of ascending entry times."""
         minutes = [times // MINUTE for times in entry_times]
-        return cls(np.unique(np.concatenate([each[is_first(each)] for each in minutes])) * MINUTE)
+        return cls(np.unique(np.concatenate([ascending[is_first(ascending)] for ascending in minutes])) * MINUTE)
 
     def count(self, entry_times: Integers, is_counted: Booleans | None = None) -> Integers:
         """Return how many of these ascending times are in each minute."""
@@ -86,7 +86,7 @@ def find_periods(control: Integers, candidate: Integers, edits: Iterable[int] = 
 
 def _weight(control: int, candidate: int, best_balance: float) -> float:
     balance = min(control, candidate) / (control + candidate)
-    if balance < min(_STRAGGLERS, best_balance / 10):
+    if balance < min(_MIN_ACTIVE_SHARE, best_balance / 10):
         return 0.0
     return control * candidate / (control + candidate)
 
@@ -97,9 +97,10 @@ def _find_changes(counts: Integers, start: int, end: int) -> Iterator[int]:
     while pending:
         start, end = pending.pop()
         so_far = counts[:, start:end].cumsum(axis=1)
-        before, whole = so_far[:, :-1], so_far[:, -1:]
+        before = so_far[:, :-1]
+        whole = so_far[:, -1:]
         gain = _log_likelihood(before) + _log_likelihood(whole - before) - _log_likelihood(whole)
-        if gain.max(initial=0) > _CLEAR_CHANGE:
+        if gain.max(initial=0) > _MIN_LIKELIHOOD_GAIN:
             cut = start + int(gain.argmax()) + 1
             pending += [(start, cut), (cut, end)]
             yield cut

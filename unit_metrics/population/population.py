@@ -31,13 +31,13 @@ RECENT: Final = {"last day": 1, "last 3 days": 3, "last 7 days": 7}
 LATEST: Final = "latest"
 """The scope of the last day in which a candidate had calls, even if control had none."""
 
-_PUBLIC: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
-"""The states of recent traffic. Employees are not a random sample."""
+_PUBLIC_STATES: Final[Sequence[State]] = ("canary", "ab", "decision", "cleanup")
+"""The states that count as recent traffic. `internal` is left out, because employees are not a random sample."""
 
 
 @dataclass(frozen=True)
 class Population:
-    """Reads the entries of an experiment as they are needed, each once."""
+    """Reads the entries of an experiment on demand, and caches them."""
 
     connection: duckdb.DuckDBPyConnection
     history: History
@@ -46,7 +46,7 @@ class Population:
     attributes: Sequence[str] = ()
     ids: Sequence[str] = ()
     segments: Sequence[str] = ()
-    """These three are what to read at entry; see `EntryQuery`."""
+    """`attributes`, `ids` and `segments` are read from each unit's entry; see `EntryQuery`."""
     with_ids: bool = False
     progress: Progress = no_progress
     _entries: dict[tuple[int, str | None, str | None], Entries] = field(default_factory=dict)
@@ -102,7 +102,7 @@ class Population:
         return is_compared & traffic.of(candidate) & ~traffic.is_evaluation
 
     def why_not_at(self, time: int) -> str:
-        """Say why an exposure at a time makes no entry, given that it makes none."""
+        """Explain why an exposure at this time did not become an entry."""
         history = self.history
         state = history.contract.state_at(time) if history.contract.states else "ab"
         if not history.span.since <= time < history.span.until:
@@ -119,19 +119,22 @@ class Population:
         history = self.history
         scopes = {
             PHASE: history.during([self.phase], since),
-            RELEASE: history.during(["internal", *_PUBLIC]),
+            RELEASE: history.during(["internal", *_PUBLIC_STATES]),
         }
 
         candidates_until = self._ran_until(self.candidates)
         both_until = min(self._ran_until([self.control]), candidates_until)
         for name, days in RECENT.items():
-            scopes[name] = history.during(_PUBLIC, max(since, both_until - days * DAY))
-        scopes[LATEST] = history.during(_PUBLIC, max(since, candidates_until - DAY))
+            scopes[name] = history.during(_PUBLIC_STATES, max(since, both_until - days * DAY))
+        scopes[LATEST] = history.during(_PUBLIC_STATES, max(since, candidates_until - DAY))
         return scopes
 
     def _ran_until(self, variations: Collection[str]) -> int:
-        """Return when any of these last had a call. Recent traffic ends then, so harm stays known after a rollback."""
+        """Return when these variations last had a call.
+
+        Recent traffic ends then, so harm stays visible after a rollback.
+        """
         traffic = self.history.traffic
-        is_own = self.history.span.contains(traffic.first)
-        used = traffic.extent(is_own & traffic.variation.where(variations.__contains__))
+        is_in_experiment = self.history.span.contains(traffic.first)
+        used = traffic.extent(is_in_experiment & traffic.variation.where(variations.__contains__))
         return used.until if used else 0

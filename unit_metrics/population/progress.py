@@ -23,10 +23,10 @@ class Meter:
         self._report(0)
 
     def watch(self, batches: pa.RecordBatchReader) -> pa.RecordBatchReader:
-        def counted() -> Iterator[pa.RecordBatch]:
+        def count_rows() -> Iterator[pa.RecordBatch]:
             for batch in batches:
                 yield batch
                 self._sizes.append(len(batch))
                 self._report(min(sum(self._sizes) / self._expected_rows, 1))
 
-        return pa.RecordBatchReader.from_batches(batches.schema, counted())
+        return pa.RecordBatchReader.from_batches(batches.schema, count_rows())

@@ -1,6 +1,6 @@
-"""Tells from what a call reports which variation's route it ran.
+"""Identifies the variation whose route a call ran, from the model, prompt and settings that the call reports.
 
-Python decides once for each report that occurs, so that the rules for model names exist once.
+Each distinct report is classified in Python and joined in SQL, so that the rules for model names exist only once.
 """
 
 import re
@@ -40,8 +40,9 @@ def reported_routes(history: History, variations: Sequence[str], numbered: Seque
 
     Control is the first of the compared `variations`. `numbered` has all variations, in the order of their numbers.
     """
-    contract, traffic = history.contract, history.traffic
-    test = _Test({name: contract.variations[name] for name in variations}, variations[0])
+    contract = history.contract
+    traffic = history.traffic
+    test = _ComparedRoutes({name: contract.variations[name] for name in variations}, variations[0])
     reports = traffic.variation.paired(traffic.route)
 
     def bits(names: Iterable[str]) -> int:
@@ -50,57 +51,63 @@ def reported_routes(history: History, variations: Sequence[str], numbered: Seque
     planned_routes = {name: history.planned_routes(name) for name in contract.variations}
     rows = []
     for key, row in zip(*np.unique(traffic.report, return_index=True), strict=True):
-        named, report = reports.values[reports.codes[row]]
-        planned = planned_routes.get(named, [Route()])
+        assigned, report = reports.values[reports.codes[row]]
+        planned = planned_routes.get(assigned, [Route()])
         evaluations = np.unique(traffic.event.codes[traffic.is_evaluation & (traffic.report == key)])
+        matching = [name for name in variations if test.has_run(name, assigned, report)]
+        possible_after_fallback = [name for name in variations if name != assigned or test.survives_fallback(name)]
+        is_cache_hit = any(report[0] == name and _CACHE.fullmatch(name) for name in planned[-1].models)
+
         rows.append(
             {
                 "report": int(key),
-                "variation_number": numbered.index(named),
+                "variation_number": numbered.index(assigned),
                 "has_drifted": all(route.drift(*report) for route in planned),
-                "is_cache_hit": any(report[0] == name and _CACHE.fullmatch(name) for name in planned[-1].models),
+                "is_cache_hit": is_cache_hit,
                 "evaluation_names": [traffic.event.values[code] for code in evaluations],
-                "answered": bits(name for name in variations if test.has_run(name, named, report)),
-                "tried": bits(name for name in variations if name == named),
-                "after_fallback": bits(name for name in variations if name != named or test.survives_fallback(name)),
+                "answered": bits(matching),
+                "tried": bits({assigned}.intersection(variations)),
+                "after_fallback": bits(possible_after_fallback),
             }
         )
     return pa.Table.from_pylist(rows, _SCHEMA)
 
 
 @dataclass(frozen=True, slots=True)
-class _Test:
-    """The routes that are compared. Only the dimensions count in which a route differs from control's."""
+class _ComparedRoutes:
+    """The routes that are compared. A dimension counts only if a route differs from control's route in it."""
 
     routes: Mapping[str, Route]
     control: str
 
-    def has_run(self, variation: str, named: str, report: Report) -> bool:
-        """Return whether an answer to a unit of the variation `named` is from the route of `variation`.
+    def has_run(self, variation: str, assigned: str, report: Report) -> bool:
+        """Return whether an answer to a unit of the variation `assigned` came from the route of `variation`.
 
-        If both routes accept the answer, the more specific one has run, and otherwise that of the named variation.
+        If both routes accept the answer, the more specific route has run. In a tie, the assigned route has run.
         """
-        changed = self._changed(variation)
+        changed = self._differing_dimensions(variation)
         if not changed:
-            return variation == named
+            return variation == assigned
 
         route = self.routes[variation]
         if changed.intersection(route.drift(*report)):
             return False
 
-        if variation == named:
+        if variation == assigned:
             rivals = [self.control] if variation != self.control else [*self.routes]
             return not any(self._is_more_specific(rival, variation, report) for rival in rivals)
-        is_also_of_named = named in self.routes and not changed.intersection(self.routes[named].drift(*report))
-        return not is_also_of_named or self._is_more_specific(variation, named, report)
+        also_matches_assigned = assigned in self.routes and not changed.intersection(
+            self.routes[assigned].drift(*report)
+        )
+        return not also_matches_assigned or self._is_more_specific(variation, assigned, report)
 
     def survives_fallback(self, variation: str) -> bool:
         """Return whether the test changes only what a fallback model keeps: the prompt or the retrieval."""
-        changed = self._changed(variation)
+        changed = self._differing_dimensions(variation)
         return bool(changed) and changed <= {"prompt_version", "retrieval_profile"}
 
-    def _changed(self, variation: str) -> set[str]:
-        """Return the dimensions that tell a route from control's; for control, from those of all candidates."""
+    def _differing_dimensions(self, variation: str) -> set[str]:
+        """Return the dimensions in which a route differs from control's, or control's route from the candidates'."""
         others = [self.control] if variation != self.control else [name for name in self.routes if name != variation]
         differences = [self.routes[variation].conflicts(self.routes[other]) for other in others]
         return set().union(*differences) if all(differences) else set()

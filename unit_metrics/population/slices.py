@@ -36,8 +36,8 @@ def sliced(rows: pa.RecordBatchReader, count: int) -> Iterator[Slices]:
         def read(number: int) -> pa.Table:
             mapped = mmap(scratch.fileno(), 0, access=ACCESS_READ)  # until the rows are copied, or no longer used
             pieces = pa.ipc.open_file(pa.py_buffer(mapped))
-            own = range(number, pieces.num_record_batches, count)
-            return pa.Table.from_batches(map(pieces.get_batch, own), rows.schema).combine_chunks()
+            batch_numbers = range(number, pieces.num_record_batches, count)
+            return pa.Table.from_batches(map(pieces.get_batch, batch_numbers), rows.schema).combine_chunks()
 
         with pa.ipc.new_file(scratch, rows.schema) as file:
             for batch in rows:

@@ -7,12 +7,12 @@ from typing import Final, TypeVar
 _T = TypeVar("_T")
 
 _THREADS: Final = 2  # each holds its own intermediate arrays
-_LARGE: Final = 200_000  # rows; with fewer, threads mostly wait for the GIL
+_MIN_ROWS_FOR_THREADS: Final = 200_000  # rows; with fewer, threads mostly wait for the GIL
 
 
 def map_in_threads(function: Callable[..., _T], *arguments: Iterable[object], rows: int) -> list[_T]:
     """Return what `map` yields. `rows` is the size of the arrays; small ones get no threads."""
-    if rows < _LARGE:
+    if rows < _MIN_ROWS_FOR_THREADS:
         return [*map(function, *arguments)]
     with ThreadPoolExecutor(_THREADS) as pool:
         return [*pool.map(function, *arguments)]

@@ -14,10 +14,9 @@ from unit_metrics.query.metrics import sources_of
 from unit_metrics.query.templates import render
 
 SHOWN: Final = 3
-"""Traces of each variation."""
 
-_TRIED: Final = 500
-"""Units of each variation. Services may trace only a sample of their calls."""
+_MAX_UNITS_SEARCHED: Final = 500
+"""The limit per variation. It is high because services may trace only a sample of their calls."""
 
 _HAS_TRACES: Final = "SELECT 1 FROM source.records WHERE flag_key = ? AND trace_id IS NOT NULL LIMIT 1"
 
@@ -36,13 +35,14 @@ def worst_traces(population: Population, candidate: str, metric: Metric | Ratio)
     if not population.connection.execute(_HAS_TRACES, [population.history.contract.flag_key]).fetchall():
         return
 
-    read, sign = metric.parts[0], 1 if metric.goal == "decrease" else -1
+    numerator = metric.parts[0]
+    sign = 1 if metric.goal == "decrease" else -1
     cohort = population.cohort(candidate, PHASE, metric.unit)
-    chosen = pa.concat_tables(_worst_units(cohort, read, sign, so_far=population.is_provisional))
+    chosen = pa.concat_tables(_worst_units(cohort, numerator, sign, so_far=population.is_provisional))
 
     history = population.history
     versions = [version.contract for version in history.versions]
-    source = sources_of({read.name: read}, versions, population.horizon.by_unit)[-1]
+    source = sources_of({numerator.name: numerator}, versions, population.horizon.by_unit)[-1]
     query = render("population/traces.sql", source=source, flag_key=history.contract.flag_key, sign=sign)
     population.connection.register("chosen", chosen.append_column("place", pa.array(np.arange(len(chosen)))))
     ids = dict(population.connection.execute(query).fetchall())
@@ -59,7 +59,7 @@ def _worst_units(cohort: Cohort, metric: Metric, sign: int, *, so_far: bool) -> 
     for name, group, values, weights in zip(cohort.names, cohort.groups, measured, cohort.weights, strict=True):
         means = values.means
         counted = np.flatnonzero(values.is_due & (weights > 0) & ~np.isnan(means))
-        rows = counted[np.argsort(sign * means[counted], kind="stable")[::-1][:_TRIED]]
+        rows = counted[np.argsort(sign * means[counted], kind="stable")[::-1][:_MAX_UNITS_SEARCHED]]
         variation = pa.repeat(name, len(rows))
         yield pa.table(
             [variation, group["unit"][rows], group.entered_at[rows], means[rows]],

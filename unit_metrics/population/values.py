@@ -1,4 +1,4 @@
-"""The values of a metric for the units of a group, with what shows that some are missing."""
+"""The values of a metric for the units of a group, with the counts that reveal missing data."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -35,9 +35,9 @@ class Values:
     """A metric for the units of a group. It is the sum of their `total` divided by the sum of their `size`."""
 
     is_due: Booleans
-    """Whose value is known, or known to be absent."""
+    """Whether each unit's value is known, or known to be absent."""
     is_read: Booleans
-    """For whom any row came."""
+    """Whether the source has any row for each unit."""
     total: Floats
     """NaN without a value."""
     size: Floats | None = None
@@ -51,7 +51,7 @@ class Values:
     """None unless the events may come once per request."""
     failures: Failures | None = None
     identified: tuple[int, int] = (0, 0)
-    """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
+    """For a metric per customer: the assigned units that name a customer at entry, and all assigned units."""
     parts: Sequence["Values"] = ()
     """The numerator and the denominator of a ratio."""
 
@@ -63,7 +63,8 @@ class Values:
 
 def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool = False) -> Values:
     """Return a metric for the units of a group. With `per_step`, each step of a request should have an event."""
-    total, events = group.summary(metric.name), group.summary(metric.name, "_events")
+    total = group.summary(metric.name)
+    events = group.summary(metric.name, "_events")
     is_unreadable = total == ONLY_UNREADABLE
     if is_unreadable.any():
         total = np.where(is_unreadable, np.nan, total)
@@ -82,11 +83,9 @@ def values_of(group: Group, metric: Metric, is_due: Booleans, *, per_step: bool 
     if metric.per_call:
         size = group.summary(metric.name, "_size").astype(float)
         return replace(values, size=size, is_per_call=True, calls=group.summary(metric.name, "_calls"))
-    return (
-        values
-        if metric.missing is None
-        else replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
-    )
+    if metric.missing is None:
+        return values
+    return replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
 
 
 def is_expense(metric: Metric) -> bool:
@@ -118,16 +117,16 @@ def ratio_of(numerator: Values, denominator: Values) -> Values:
     )
 
 
-def _excuse_fields(values: Values, group: Group, counted: str) -> Values:
-    """Expect no field in the events of some attempts: no model answered them, so they have no price."""
-    if values.lacking is None or not group[counted].any():
+def _excuse_fields(values: Values, group: Group, count_column: str) -> Values:
+    """Do not treat a field as missing for the attempts in `count_column`: no model answered, so they have no price."""
+    if values.lacking is None or not group[count_column].any():
         return values
-    excused = np.divide(group[counted], np.maximum(group["attempts"], 1), dtype=np.float32)
+    excused = np.divide(group[count_column], np.maximum(group["attempts"], 1), dtype=np.float32)
     return replace(values, lacking=np.maximum(values.lacking - excused, 0))
 
 
 def _excuse_cache_hits(values: Values, group: Group, metric: Metric) -> Values:
-    """Expect no cost or time of cache hits. Those that have none are left out."""
+    """Do not treat the cost or time of a cache hit as missing. Cache hits without a value are left out."""
     hits = group["cache_hits"]
     if metric.missing is None:
         has_only_hits = (hits > 0) & (hits + group["retries"] == group["attempts"])

@@ -83,7 +83,7 @@ def _read_rows(
     columns = comparison_columns(versions)
     with closing(reconnect()) as connection:
         configure_for_entries(connection)
-        for key in dict.fromkeys(each.experiment_key for each in versions if each.experiment_key):
+        for key in dict.fromkeys(version.experiment_key for version in versions if version.experiment_key):
             history = History.read(connection, versions[0].flag_key, key)
             if history.contract.control is None:
                 continue
@@ -117,14 +117,16 @@ def _rows_of(
         rows = {name: pa.repeat(pa.scalar(text, pa.string()), len(group)) for name, text in constants.items()}
         rows["unit_id"] = group["unit_id"]
         rows["entered_at"] = pa.array(group.entered_at, TIMESTAMP)
-        rows["period"] = pa.array(np.searchsorted([each.since for each in cohort.periods], group.entered_at, "right"))
+        rows["period"] = pa.array(
+            np.searchsorted([period.since for period in cohort.periods], group.entered_at, "right")
+        )
         rows["weight"] = pa.array(cohort.weights[side])
         rows |= {column: _numbers(both[side]) for column, both in measured.items()}
         if CALLS in schema.names:
             lists = {column: _lists(both[side]) for column, both in measured.items() if both[side].is_per_call}
             fields = [*schema.field(CALLS).type]
-            rows[CALLS] = pa.StructArray.from_arrays(_in_fields(lists, fields, len(group)), fields=fields)
-        yield pa.RecordBatch.from_arrays(_in_fields(rows, [*schema], len(group)), schema=schema)
+            rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
+        yield pa.RecordBatch.from_arrays(_align_to_fields(rows, [*schema], len(group)), schema=schema)
 
 
 def _numbers(values: Values) -> pa.Array:
@@ -135,6 +137,8 @@ def _lists(values: Values) -> pa.Array:
     return pc.if_else(pa.array(values.is_due), values.calls, None)
 
 
-def _in_fields(arrays: Mapping[str, pa.Array], fields: Sequence[pa.Field], count: int) -> list[pa.Array]:
+def _align_to_fields(arrays: Mapping[str, pa.Array], fields: Sequence[pa.Field], count: int) -> list[pa.Array]:
     """Return an array for each field; those that are not given are null."""
-    return [arrays[each.name].cast(each.type) if each.name in arrays else pa.nulls(count, each.type) for each in fields]
+    return [
+        arrays[field.name].cast(field.type) if field.name in arrays else pa.nulls(count, field.type) for field in fields
+    ]

@@ -1,13 +1,13 @@
-"""The metric kernel: computes each unit's value from its events. Pure.
+"""The metric kernel: pure functions that compute each unit's value from its events.
 
-All callers share the definitions in `aggregating`, `eligibility`, `duplicates`, `entering`, `aftermaths` and
-`requests`.
+A readout needs all metrics at one point in time. Start with `measuring`, which computes the values from the events that
+`pairs` finds for each entry.
 
-A readout asks for all metrics at one time: `pairs` finds each entry's events, and `measuring` its values.
+A rollback rule needs one metric at many points in time. Start with `observing`, which reduces events to `observations`.
+Then `timeline` finds the entries, `readings` computes their values at any time, and `sliding` does so for sliding
+windows. `query` is the equivalent SQL. `attempts` and `fallbacks` compute the metrics that every flag has.
 
-A rollback rule asks for one metric at many times: `observing` reduces events to `observations`, `timeline` finds the
-entries, `readings` their values at any time, and `sliding` those of sliding windows. `query` says the same in SQL.
-`attempts` and `fallbacks` compute the metrics that every flag has.
-
-`tests/one_meaning` compares all of them with one plain model.
+Both share the definitions in `aggregating`, `eligibility`, `duplicates`, `first_exposures`, `outages` and `requests`. A
+*reading* is the number that one event contributes to a metric. `tests/one_meaning` compares all these modules with one
+plain model.
 """

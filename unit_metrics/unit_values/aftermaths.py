@@ -1,4 +1,7 @@
-"""The time from a call during an outage to its unit's next call. Events in it are taken for outcomes of the first."""
+"""Finds the interval from each call during an outage to the unit's next call.
+
+Events in that interval are treated as outcomes of the call during the outage.
+"""
 
 from dataclasses import dataclass
 from typing import Self
@@ -21,20 +24,23 @@ class Aftermaths:
 
     @classmethod
     def of(cls, unit: Integers, time: Integers, is_offline: Booleans) -> Self:
-        """Find them, given all calls of their units."""
+        """Find the intervals, given all calls of their units."""
         rows = np.flatnonzero(np.isin(unit, unit[is_offline]))
         rows = rows[np.lexsort((time[rows], unit[rows]))]
-        unit, time, is_offline = unit[rows], time[rows], is_offline[rows]
+        unit = unit[rows]
+        time = time[rows]
+        is_offline = is_offline[rows]
 
         next_call = np.full(len(rows), NEVER)
         np.copyto(next_call[:-1], time[1:], where=unit[1:] == unit[:-1])
         return cls(unit[is_offline], time[is_offline], next_call[is_offline] - ALLOWED_EARLINESS)
 
     def contain(self, unit: Integers, time: Integers) -> Booleans:
-        """Return which events are in an aftermath of their unit."""
+        """Return which events are in an outage interval of their unit."""
         is_contained = np.isin(unit, self.unit)
         rows = np.flatnonzero(is_contained)
-        unit, time = unit[rows], time[rows]
+        unit = unit[rows]
+        time = time[rows]
 
         latest = np.searchsorted(as_places(self.unit, self.since), as_places(unit, time), "right") - 1
         is_contained[rows] = (latest >= 0) & (self.unit[latest] == unit) & (time < self.until[latest])

@@ -11,7 +11,7 @@ Numbers = npt.NDArray[np.float64]
 
 
 def aggregate_groups(metric: Metric, values: Numbers, group: Integers, sizes: npt.NDArray[np.integer]) -> Numbers:
-    """Return the metric of each group; NaN without readings. `sizes` says how many each has.
+    """Return the metric of each group; NaN without readings. `sizes` is the number of readings per group.
 
     If the aggregate `is_ordered`, the readings of a group must be in order of time.
     """
@@ -39,7 +39,7 @@ def aggregate_sql(metric: Metric, column: str) -> str:
 
 
 def as_counted(metric: Metric, values: Numbers) -> Numbers:
-    """Return values as the metric counts them. For a proportion, what is below 0 is no, and above 1 yes."""
+    """Return values as the metric counts them. A proportion clips them to the range from 0 to 1."""
     if traits(metric.aggregate).is_boolean:
         return (values > 0).astype(float)
     return values.clip(0, 1) if metric.kind == "proportion" else values

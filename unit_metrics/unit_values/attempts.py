@@ -67,7 +67,7 @@ def observe_attempts(contract: Contract, exposures: pa.Table, values: Floats, ke
 
 
 def observe_failures(contract: Contract, exposures: pa.Table, *, with_cancelled: bool) -> Observations:
-    """Return the same with the value 1 for a failure, and their request as key."""
+    """Return the attempts with the value 1 for a failure, and their request as key."""
     has_failed = ~is_answered(exposures) if with_cancelled else is_set(exposures["failed"])
     trace = hash_texts(exposures["trace_id"])
     request = np.where(trace == NO_TRACE, duplicate_keys(exposures), trace)
@@ -79,9 +79,9 @@ def without_evaluations(attempts: Observations, since: int) -> Observations:
     is_evaluation = find_evaluations(
         attempts.variation,
         attempts.rank,
-        names_route=_has(attempts, _Mark.NAMES_ROUTE),
-        fell_back=_has(attempts, _Mark.FALLBACK_USED),
-        is_unanswered=_has(attempts, _Mark.FAILED | _Mark.CANCELLED),
+        names_route=_has_any_mark(attempts, _Mark.NAMES_ROUTE),
+        fell_back=_has_any_mark(attempts, _Mark.FALLBACK_USED),
+        is_unanswered=_has_any_mark(attempts, _Mark.FAILED | _Mark.CANCELLED),
     )
     return attempts.at(~is_evaluation & (attempts.time >= since))
 
@@ -89,7 +89,8 @@ def without_evaluations(attempts: Observations, since: int) -> Observations:
 def failure_rates(attempts: Observations, since: int) -> SlidingUnits:
     """Return each unit's share of failed requests, in the spans that begin at a time or later."""
     rows = without_evaluations(attempts, since)
-    failed, cancelled = _has(rows, _Mark.FAILED), _has(rows, _Mark.CANCELLED)
+    failed = _has_any_mark(rows, _Mark.FAILED)
+    cancelled = _has_any_mark(rows, _Mark.CANCELLED)
     last = find_last_attempts(rows.unit, rows.variation, rows.key, rows.time, failed=failed, cancelled=cancelled)
     requests = rows.at(last == np.arange(len(rows)))
     return SlidingUnits.of_readings(FAILURE_RATE, requests.by_unit())
@@ -115,5 +116,5 @@ def is_set(column: pa.ChunkedArray) -> Booleans:
     return np.asarray(pc.fill_null(column, fill_value=False))
 
 
-def _has(attempts: Observations, marks: int) -> Booleans:
+def _has_any_mark(attempts: Observations, marks: int) -> Booleans:
     return attempts.label & int(marks) > 0

@@ -14,14 +14,15 @@ def find_duplicates(
     order: Callable[[Integers], Sequence[npt.NDArray[np.integer]]],
     within: int | Integers,
 ) -> Booleans:
-    """Return which rows do not count. Of those with one key, which is a hash, only the first does.
+    """Return which rows are duplicates: of the rows with the same `key`, a hash, all but the first.
 
-    `order` returns the columns that sort some rows. If the next row is `within` µs or more apart from a row, it is
-    another event, as it is for the join.
+    `order` returns the sort columns for the given rows. As in the join, two consecutive rows that are at least `within`
+    µs apart are separate events.
     """
     rows = _find_suspects(key.view(np.uint64))
     rows = rows[np.lexsort([*reversed(order(rows)), key[rows]])]
-    earlier, later = rows[:-1], rows[1:]
+    earlier = rows[:-1]
+    later = rows[1:]
     is_near = np.abs(time[later] - time[earlier]) < np.broadcast_to(within, len(key))[earlier]
 
     is_duplicate = np.zeros(len(key), bool)
@@ -32,8 +33,9 @@ def find_duplicates(
 def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
     """Return the rows whose hash may be another row's too. This takes a sixth of the time of sorting."""
     suspects = np.arange(len(hashes))
-    for shift in (0, 20, 40):  # each round keeps those that share other bits too
+    for shift in (0, 20, 40):  # each round keeps the rows that also collide in the next bits of the hash
         slots = (hashes >> shift).view(np.int64) & (1 << (2 * len(hashes)).bit_length()) - 1
         shared = np.flatnonzero((np.bincount(slots) > 1).take(slots))
-        suspects, hashes = suspects.take(shared), hashes.take(shared)
+        suspects = suspects.take(shared)
+        hashes = hashes.take(shared)
     return suspects

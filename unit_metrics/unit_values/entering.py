@@ -37,14 +37,16 @@ class Entering:
 
     @classmethod
     def among(cls, calls: Events) -> Self:
-        """Find them, given all calls of their units, each call once."""
+        """Find the first exposures, given all calls of their units without duplicates."""
         # Only a unit's first call in each combination of scopes may enter any.
         occurs = np.bincount(calls["scopes"]) > 0
         combinations = int(occurs.sum())
         groups = calls.unit * combinations + (np.cumsum(occurs) - 1).take(calls["scopes"])
         firsts = first_calls(groups, calls["time"], calls["variation"], calls["copy"])
 
-        unit, time, scopes = calls.unit[firsts], calls["time"][firsts], calls["scopes"][firsts]
+        unit = calls.unit[firsts]
+        time = calls["time"][firsts]
+        scopes = calls["scopes"][firsts]
         entered = np.zeros_like(scopes)
         for bit in (1 << number for number in range(int(scopes.max(initial=0)).bit_length())):
             members = np.flatnonzero(scopes & bit)
@@ -64,7 +66,7 @@ class Entering:
         return self.calls["variation"][self.rows]
 
     def beside(self, events: Events, ages: range) -> Pairs:
-        """Return each entry beside its unit's events of these ages."""
+        """Pair each entry with its unit's events whose time since the entry, in µs, is in `ages`."""
         return Pairs.of(self.unit, self.time, events, ages)
 
 

@@ -6,7 +6,7 @@ name than planned counts only if:
 - it is from another variation's model; or
 - the planned model answered earlier in the events that the rule looks at.
 
-Events that were read under another version of the flag file need the latter, since their route may have been another.
+For events read under another version of the flag file, only the second case counts: their route may have differed.
 """
 
 from collections.abc import Iterable

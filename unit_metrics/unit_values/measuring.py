@@ -45,38 +45,40 @@ def measure(
 
 
 def _find_mismatched(entering: Entering, readings: Events, pairs: Pairs, window: int) -> Booleans:
-    """Return which readings name a variation that their unit has not met by the end of the entry's window."""
-    calls, named = entering.calls, readings["named"].take(pairs.event)
+    """Return which readings name a variation that their unit was not exposed to by the end of the entry's window."""
+    calls = entering.calls
+    named = readings["named"].take(pairs.event)
     suspects = np.flatnonzero((named != _UNNAMED) & (named != entering.variation.take(pairs.entry)))
 
     is_mismatched = np.zeros(len(named), bool)
     for variation in np.flatnonzero(np.bincount(named[suspects])):
-        is_own = calls["variation"] == variation
-        met_at = least(calls["time"][is_own], calls.unit[is_own], calls.unit_count)
-        is_unmet = met_at[entering.unit] >= entering.time + window
-        own = suspects[named[suspects] == variation]
-        is_mismatched[own] = is_unmet[pairs.entry[own]]
+        is_variation = calls["variation"] == variation
+        first_exposed_at = least(calls["time"][is_variation], calls.unit[is_variation], calls.unit_count)
+        is_unexposed = first_exposed_at[entering.unit] >= entering.time + window
+        rows = suspects[named[suspects] == variation]
+        is_mismatched[rows] = is_unexposed[pairs.entry[rows]]
     return is_mismatched
 
 
 def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bool) -> Iterator[tuple[str, Any]]:
-    """Yield the parts of a metric, each with the end of its column's name.
+    """Yield the suffix and the values of each column of a metric.
 
     A reading is null if the metric does not read its event, and NaN if the event lacks the field.
     """
-    metric, values = column.metric, readings[column.name]
+    metric = column.metric
+    values = readings[column.name]
     within = pairs.where((pairs.age >= metric.least_age) & (pairs.age < metric.window_us))
     read = within.having(readings.table[column.name].is_valid().to_numpy())
     known = read.having(~np.isnan(values))
 
     if metric.per_call:
-        singles = as_counted(metric, values).take(known.event)
-        yield "", np.where(known.counts > 0, np.bincount(known.entry, singles, known.entry_count), np.nan)
+        call_values = as_counted(metric, values).take(known.event)
+        yield "", np.where(known.counts > 0, np.bincount(known.entry, call_values, known.entry_count), np.nan)
         yield "_size", known.counts
         if with_calls or metric.quantile:
-            yield "_calls", _as_lists(singles, known)
+            yield "_calls", _as_lists(call_values, known)
     else:
-        deciding = _deciding(metric, known, readings)
+        deciding = _select_deciding_pairs(metric, known, readings)
         total = aggregate_groups(metric, values.take(deciding.event), deciding.entry, deciding.counts)
         if column.unreadable_mark:
             unreadable = read.having(readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy())
@@ -89,8 +91,8 @@ def _summarise(column: Column, pairs: Pairs, readings: Events, *, with_calls: bo
         yield "_events", np.minimum(read.counts, MOST_COUNTED).astype(np.uint8)
 
 
-def _deciding(metric: Metric, pairs: Pairs, readings: Events) -> Pairs:
-    """Return the pairs that an aggregate depends on. The checksum orders those of one time, and favours no value."""
+def _select_deciding_pairs(metric: Metric, pairs: Pairs, readings: Events) -> Pairs:
+    """Return the pairs that an aggregate depends on. The checksum breaks ties in time, which favours no value."""
     if not traits(metric.aggregate).is_ordered:
         return pairs
     order: list[npt.NDArray[np.integer]] = [pairs.age, readings["checksum"].take(pairs.event)]
@@ -100,7 +102,7 @@ def _deciding(metric: Metric, pairs: Pairs, readings: Events) -> Pairs:
 
 
 def _as_lists(values: Numbers, pairs: Pairs) -> pa.ListArray:
-    """Return the values of each entry, given that of each pair; null without any."""
+    """Group the values of the pairs into a list per entry; null for an entry without pairs."""
     by_entry = np.argsort(pairs.entry.astype(np.min_scalar_type(pairs.entry_count)), kind="stable")  # a radix sort
     starts = np.append(0, np.cumsum(pairs.counts)).astype(np.int32)
     return pa.ListArray.from_arrays(starts, values.take(by_entry), mask=pa.array(pairs.counts == 0))

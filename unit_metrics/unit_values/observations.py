@@ -12,10 +12,10 @@ from sinks.formats.arrays import Booleans, Integers
 Floats = npt.NDArray[np.float64]
 
 NEVER: Final = 2**62
-"""A time or a length of time, in µs."""
+"""An infinitely late time or long duration, in µs."""
 
 HASHES: Final = 2**31
-"""Of units."""
+"""The number of distinct unit hashes."""
 
 EXPOSED: Final = np.nan
 """The value of an exposure."""
@@ -45,21 +45,21 @@ class Observations:
     """Events in any order. Columns that are not given are 0."""
 
     time: Integers
-    """µs."""
+    """The event time in µs."""
     unit: Integers
     """A hash of the unit ID."""
     variation: Integers
-    """By the order of the names."""
+    """The index of the variation among the sorted names."""
     value: Floats
     """Yes is 1, no is 0."""
     label: npt.NDArray[np.int16] = field(default_factory=lambda: np.empty(0, np.int16))
-    """Of a reading: which part of a ratio it is for. Of an exposure: its segment, or why it is outside the test."""
+    """For a reading, the index of its part of a ratio. For an exposure, its segment or why it is outside the test."""
     key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """What the copies of an event share, or the attempts of a request; 0 if there are none."""
+    """A hash shared by the copies of an event, or by the attempts of a request; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Orders the copies of an event: its checksum, or without a flag its arrival."""
     version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """Of a relayed event; the highest one counts, whatever its rank. See `contracts.versions`."""
+    """The version of a relayed event. The highest version counts, whatever its rank."""
 
     def __post_init__(self) -> None:
         for name in ("label", "key", "rank", "version"):
@@ -94,7 +94,7 @@ class Observations:
 
 
 _COLUMNS: Final = [column.name for column in fields(Observations)]
-_NONE: Final = Observations(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
+_EMPTY: Final = Observations(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
 
 
 def together(parts: Sequence[Observations]) -> Observations:
@@ -102,7 +102,7 @@ def together(parts: Sequence[Observations]) -> Observations:
     filled = [*filter(len, parts)]
     if len(filled) == 1:
         return filled[0]
-    return Observations(*(np.concatenate([getattr(part, name) for part in (_NONE, *parts)]) for name in _COLUMNS))
+    return Observations(*(np.concatenate([getattr(part, name) for part in (_EMPTY, *parts)]) for name in _COLUMNS))
 
 
 def hash_rows(*columns: Integers | Floats) -> Integers:

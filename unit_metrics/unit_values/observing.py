@@ -1,4 +1,17 @@
-"""Reduces events to what one metric needs: which exposures take part, which events count, and what identifies them."""
+"""Reduces a table of events to the few numbers per event that a rollback rule needs for one metric.
+
+Start with `observe_metric`. An exposure gets a label, which says whether it takes part in the test. An event that the
+metric reads becomes a *reading*: it gets a value, and a key by which `readings` drops duplicates later.
+
+For example, for a metric on the field `cost` of the outcome `answered`, in a flag that excludes the segment `staff`:
+
+    event                        value      label
+    exposure in the state `ab`   EXPOSED    0, or the number of its segment
+    exposure of `staff`          EXPOSED    EXCLUDED
+    `answered` with cost 0.02    0.02       0; it would be 1 for the denominator of a ratio
+    `answered` without a cost    IGNORED    0
+    any other outcome            (no row)
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -54,22 +67,24 @@ def columns_of(metric: Metric | Ratio) -> set[str]:
 
 
 def of_kind(events: pa.Table, kind: Kind) -> pa.Table:
-    is_of_kind = Coded.of(events["kind"]).where(kind.__eq__)
+    is_of_kind = _equals(events["kind"], kind)
     if not is_of_kind.any():
         return events.slice(0, 0)
     return events if is_of_kind.all() else events.filter(pa.array(is_of_kind))
 
 
 def observe_rows(contract: Contract, events: pa.Table) -> Observations:
-    """Return time, unit and variation of each event. It is `ANY_VARIATION` unless the flag file has it."""
+    """Return the time, unit and variation of each event. An absent or undeclared variation is `ANY_VARIATION`."""
     variation = np.full(len(events), ANY_VARIATION)
-    if "variation" in events.column_names:
+    if _has_flag(events):
         numbers = {name: number for number, name in enumerate(sorted(contract.variations))}
         variation = Coded.of(events["variation"]).numbers(lambda name: numbers.get(name, ANY_VARIATION))
 
     is_hashed = "unit_hash" in events.column_names
     hashes = events["unit_hash"].to_numpy().view(np.int64) if is_hashed else hash_texts(events["unit_id"])
-    return Observations(times(events["event_time"]), _as_units(hashes), variation, np.full(len(events), EXPOSED))
+    return Observations(
+        times(events["event_time"]), _truncate_unit_hashes(hashes), variation, np.full(len(events), EXPOSED)
+    )
 
 
 def observe_metric(
@@ -84,18 +99,24 @@ def observe_metric(
 
 
 def observe_table(part: Metric, rows: pa.RecordBatch, exposures: Observations) -> Observations:
-    """Return rows of a metric's table. One that names a trace gets the unit and time of its first exposure."""
+    """Return the readings in rows of a warehouse table.
+
+    If the table is keyed by trace, each row gets the unit and time of its trace's first exposure.
+    """
     values = rows["value"].fill_null(IGNORED).to_numpy()
     if part.field and traits(part.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     hashes = hash_texts(rows["unit_id"])
     if part.table is None or part.table.traces_of is None:
-        return Observations(times(rows["event_time"]), _as_units(hashes), np.full(len(rows), ANY_VARIATION), values)
+        return Observations(
+            times(rows["event_time"]), _truncate_unit_hashes(hashes), np.full(len(rows), ANY_VARIATION), values
+        )
 
     by_time = np.argsort(exposures.time)
-    place = pc.index_in(hashes, pa.array(exposures.key[by_time])).fill_null(-1).to_numpy()
-    traced = exposures.at(by_time[place[place >= 0]])
-    return Observations(traced.time, traced.unit, np.full(len(traced), ANY_VARIATION), values[place >= 0])
+    exposure_index = pc.index_in(hashes, pa.array(exposures.key[by_time])).fill_null(-1).to_numpy()
+    has_exposure = exposure_index >= 0
+    traced = exposures.at(by_time[exposure_index[has_exposure]])
+    return Observations(traced.time, traced.unit, np.full(len(traced), ANY_VARIATION), values[has_exposure])
 
 
 def states_at(contract: Contract, time: Integers) -> Coded:
@@ -111,14 +132,15 @@ def is_excluded(contract: Contract, events: pa.Table) -> Booleans:
 
 
 def duplicate_keys(events: pa.Table) -> Integers:
-    """Return what the copies of an event share: its ID, or else its time and content."""
+    """Return a hash that all copies of an event share: of its ID, or else of its time and content."""
     keys = hash_texts(events["event_id"])
     if not events["event_id"].null_count:
         return keys
 
     has_checksum = "checksum" in events.column_names
     content = _integers(events["checksum"]) if has_checksum else _hash_maps(events["attributes"])
-    return np.where(keys != 0, keys, hash_rows(times(events["event_time"]), content, _hash_maps(events["values"])))
+    content_keys = hash_rows(times(events["event_time"]), content, _hash_maps(events["values"]))
+    return np.where(keys != 0, keys, content_keys)
 
 
 def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
@@ -136,8 +158,8 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
 def _observe_exposures(
     contract: Contract, metric: Metric | Ratio, events: pa.Table, segment_of: Callable[[pa.Table], Integers | int]
 ) -> Observations:
-    """Return the exposures among a flag's events. Those that take part in the test have their segment as label."""
-    is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
+    """Return the exposures among a flag's events, labelled with their segment or with why they are outside the test."""
+    is_exposure = _equals(events["kind"], "exposure")
     if not is_exposure.any():
         return together([])
 
@@ -146,64 +168,82 @@ def _observe_exposures(
     if metric.unit:
         owners = lookup(events["attributes"], metric.unit)
         is_exposure &= np.asarray(owners.is_valid())
-        rows.unit = _as_units(hash_texts(owners))
+        rows.unit = _truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
 
     state = states_at(contract, rows.time)
+    has_other_unit = Coded.of(events["assignment_unit"]).where(lambda name: is_other_unit(contract, name))
+
+    # Later labels take precedence.
     rows.label[:] = segment_of(events)
-    rows.label[~state.where(RANDOMISED.__contains__)] = UNTESTED
-    rows.label[Coded.of(events["assignment_unit"]).where(lambda name: is_other_unit(contract, name))] = UNTESTED
+    rows.label[state.where(lambda name: name not in RANDOMISED) | has_other_unit] = UNTESTED
     rows.label[is_excluded(contract, events)] = EXCLUDED
     rows.label[state.where(lambda name: name == "offline")] = OFFLINE
     return rows.at(is_exposure)
 
 
 def _observe_readings(contract: Contract, metric: Metric | Ratio, events: pa.Table) -> Observations:
-    has_flag = "variation" in events.column_names
-    parts = []
-    for number, part in enumerate(metric.parts):
-        if part.table or (part.unit and has_flag):
-            continue
-        name = Coded.of(events["guardrail" if part.reads == "guardrail" else "event"])
-        is_read = Coded.of(events["kind"]).where(part.reads.__eq__) & name.where({part.event}.__contains__)
-        if not is_read.any():
-            continue
-        read = events if is_read.all() else events.filter(pa.array(is_read))
+    """Return the readings of each part of a metric, labelled with the index of the part."""
+    readings = []
+    for index, part in enumerate(metric.parts):
+        if part.table or (part.unit and _has_flag(events)):
+            continue  # this part reads another source
 
-        rows = replace(observe_rows(contract, read), value=_read_values(part, read), key=duplicate_keys(read))
-        rows.label[:] = number
-        rows.key = hash_rows(rows.unit, rows.key + has_flag)
-        rows.version = _integers(lookup(read["values"], VERSION))
-        if has_flag:
-            rows.rank = _integers(read["checksum"])
-            rows = rows.at(rows.variation >= 0)
-        else:
-            rows.rank = _integers(read["generation"]) << _GENERATION_SHIFT | _integers(read["offset"])
-            rows = _as_versions(rows, read) if rows.version.any() else rows
-        parts.append(rows)
-    return together(parts)
+        name_column = "guardrail" if part.reads == "guardrail" else "event"
+        is_read = _equals(events["kind"], part.reads) & _equals(events[name_column], part.event)
+        if is_read.any():
+            part_events = events if is_read.all() else events.filter(pa.array(is_read))
+            readings.append(_observe_part(contract, part, part_events, label=index))
+    return together(readings)
 
 
-def _as_versions(rows: Observations, events: pa.Table) -> Observations:
-    """Return events without a flag such that the latest version of each ranks first, and no deletion counts."""
+def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int) -> Observations:
+    """Turn the events that a part reads into readings, with the key, version and rank that deduplication needs."""
+    has_flag = _has_flag(events)
+    rows = observe_rows(contract, events)
+    rows.value = _read_values(part, events)
+    rows.label[:] = label
+
+    # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
+    rows.key = hash_rows(rows.unit, duplicate_keys(events) + has_flag)
+    rows.version = _integers(lookup(events["values"], VERSION))
+
+    if has_flag:
+        rows.rank = _integers(events["checksum"])
+        return rows.at(rows.variation >= 0)
+
+    rows.rank = _integers(events["generation"]) << _GENERATION_SHIFT | _integers(events["offset"])
+    return _rank_latest_version_first(rows, events) if rows.version.any() else rows
+
+
+def _rank_latest_version_first(rows: Observations, events: pa.Table) -> Observations:
+    """Prepare relayed events without a flag so that deduplication keeps only the latest version of each event.
+
+    For example, a database row is inserted with the rating 2, updated to 5, and deleted. All three changes get the same
+    key. The deletion wins and has the value `IGNORED`, so no rating counts.
+    """
     sequence = lookup(events["values"], SEQUENCE)
-    is_change = np.asarray(sequence.is_valid())
+    is_row_change = np.asarray(sequence.is_valid())
     is_deleted = np.asarray(lookup(events["values"], DELETED).is_valid())
 
-    # The ID of a table's row holds across units. Under its unit's key, a change replaces what came without a version.
-    replacing = replace(rows, value=np.full(len(rows), IGNORED)).at(is_change)
+    # The lowest rank wins, so negating a rank prefers the latest event.
+    arrival_rank = np.where(rows.version > 0, -rows.rank, rows.rank)
     versions = replace(
         rows,
         unit=np.where(is_deleted, EVERY_SAMPLE, rows.unit),
         value=np.where(is_deleted, IGNORED, rows.value),
-        key=np.where(is_change, hash_texts(events["event_id"]), rows.key),
-        rank=np.select([is_change, rows.version > 0], [-_integers(sequence), -rows.rank], rows.rank),
+        key=np.where(is_row_change, hash_texts(events["event_id"]), rows.key),  # a row keeps its ID across units
+        rank=np.where(is_row_change, -_integers(sequence), arrival_rank),
     )
-    return together([versions, replacing])
+
+    # A change also replaces any copy that came without a version. Such a copy has the key that includes the unit.
+    tombstones = replace(rows, value=np.full(len(rows), IGNORED)).at(is_row_change)
+    return together([versions, tombstones])
 
 
 def _read_values(metric: Metric, events: pa.Table) -> Floats:
+    """Return the number that each event contributes to a metric, or `IGNORED`, or `UNREADABLE_VALUE`."""
     values = np.ones(len(events))
     if metric.field is not None:
         values = lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
@@ -211,18 +251,29 @@ def _read_values(metric: Metric, events: pa.Table) -> Floats:
     if traits(metric.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     if metric.field is not None and metric.missing is not None:
-        values = np.where(lookup(events["values"], UNREADABLE + metric.field).is_valid(), UNREADABLE_VALUE, values)
+        is_unreadable = lookup(events["values"], UNREADABLE + metric.field).is_valid()
+        values = np.where(is_unreadable, UNREADABLE_VALUE, values)
 
-    counts = np.ones(len(events), bool)
+    meets_conditions = np.ones(len(events), bool)
     for condition in metric.where:
         if metric.reads == "guardrail" and condition.field in OF_GUARDRAILS:
-            counts &= Coded.of(events[condition.field]).where(condition.matches)
+            meets_conditions &= Coded.of(events[condition.field]).where(condition.matches)
         else:
-            counts &= meet([condition], events)
-    return np.where(counts, values, IGNORED)
+            meets_conditions &= meet([condition], events)
+    return np.where(meets_conditions, values, IGNORED)
+
+
+def _has_flag(events: pa.Table) -> bool:
+    """Return whether a table holds a flag's events, rather than rows of `unit_events`."""
+    return "variation" in events.column_names
+
+
+def _equals(column: pa.ChunkedArray, expected: str | None) -> Booleans:
+    return Coded.of(column).where(lambda text: text == expected)
 
 
 def _hash_maps(maps: pa.ChunkedArray) -> Integers:
+    """Return a hash of each map that does not depend on the order of its keys."""
     keys, values, row = entries(maps)
     numbers = hash_texts(values) if pa.types.is_string(values.type) else values.to_numpy()
     hashes = np.zeros(len(maps), np.int64)
@@ -234,5 +285,5 @@ def _integers(column: pa.ChunkedArray | pa.Array) -> Integers:
     return np.asarray(column.fill_null(0), np.int64)
 
 
-def _as_units(hashes: Integers) -> Integers:
-    return hashes >> 32 & HASHES - 1
+def _truncate_unit_hashes(hashes: Integers) -> Integers:
+    return (hashes >> 32) & (HASHES - 1)

@@ -1,4 +1,4 @@
-"""Puts the entries of some units beside the events in their metric windows.
+"""Pairs entries with the events in their metric windows.
 
 Units and entries are numbered, so that arrays take the place of hash tables. In SQL, this takes twice as long.
 """
@@ -38,16 +38,17 @@ class Events:
 
 
 def number_units(calls: pa.Table, readings: pa.Table) -> tuple[Events, Events]:
-    """Return both with the same numbers for their units."""
+    """Give each unit a number, which is the same in its calls and its readings."""
     units = pa.chunked_array([*calls["unit"].chunks, *readings["unit"].chunks], pa.uint64())
     coded = pc.dictionary_encode(units.combine_chunks())
-    numbers, count = coded.indices.to_numpy().astype(np.int64), len(coded.dictionary)
+    numbers = coded.indices.to_numpy().astype(np.int64)
+    count = len(coded.dictionary)
     return Events(calls, numbers[: len(calls)], count), Events(readings, numbers[len(calls) :], count)
 
 
 @dataclass(frozen=True)
 class Pairs:
-    """A row is an entry beside an event of its unit."""
+    """A row pairs an entry with one event of its unit."""
 
     entry_count: int
     entry: Integers
@@ -90,18 +91,19 @@ class Pairs:
 
 
 def least(values: npt.NDArray[np.integer], groups: Integers, count: int) -> npt.NDArray[Any]:
-    """Return the least value of each group; the greatest number for one without any."""
-    found = np.full(count, np.iinfo(values.dtype).max, values.dtype)
-    np.minimum.at(found, groups, values)
-    return found
+    """Return the minimum of each group; the largest value of the type for an empty group."""
+    minima = np.full(count, np.iinfo(values.dtype).max, values.dtype)
+    np.minimum.at(minima, groups, values)
+    return minima
 
 
 def first_rows(groups: Integers, count: int, *order: npt.NDArray[np.integer]) -> Integers:
     """Return for each group that has rows, in order of groups, the row that comes first by these columns."""
     rows = np.flatnonzero(order[0] == least(order[0], groups, count).take(groups))
     for column in order[1:]:
-        values, own = column.take(rows), groups.take(rows)
-        rows = rows[values == least(values, own, count).take(own)]
+        values = column.take(rows)
+        row_groups = groups.take(rows)
+        rows = rows[values == least(values, row_groups, count).take(row_groups)]
 
     first = np.full(count, -1)
     first[groups.take(rows)] = rows

@@ -21,7 +21,7 @@ class Question(NamedTuple):
     """Which units to show. Times are in µs."""
 
     units: Literal["entries", "outcomes", "exposures", "ended windows"]
-    """As in `Timeline.first_entries`, or in the constructors of `SlidingUnits`."""
+    """How units are selected: as in `MetricTimeline.first_entries`, or in the constructors of `SlidingUnits`."""
     since: int
     until: int
     known_until: int

@@ -1,4 +1,4 @@
-"""The readings of a metric, each once and in order, and the values that units have by those of any span of time."""
+"""Deduplicates and sorts the readings of a metric, and computes units' values from them for any span of time."""
 
 import math
 from dataclasses import dataclass, replace
@@ -58,7 +58,7 @@ class UnitValues:
         return replace(self, **columns)
 
     def singles(self) -> tuple[Integers, Floats]:
-        """Return the unit and the value of all that the metric compares: calls, or else units."""
+        """Return the unit and value of each call if the metric compares calls, and otherwise of each unit."""
         known = np.flatnonzero(self.is_known)
         if not self.metric.per_call:
             return known, self.total[known]
@@ -66,7 +66,7 @@ class UnitValues:
         return known[owner], self.calls[rows]
 
     def count_beyond(self, threshold: float, *, is_above: bool) -> Floats:
-        """Return for each unit how many of its `singles` are beyond a threshold."""
+        """Return for each unit how many of its `compared_values` are beyond a threshold."""
         is_beyond = np.greater if is_above else np.less
         if not self.metric.per_call:
             return is_beyond(self.total, threshold).astype(float)
@@ -74,7 +74,7 @@ class UnitValues:
         return counts.take(self.start + self.size.astype(np.int64)) - counts.take(self.start)
 
     def overall(self) -> float:
-        """Return the metric of all units together; NaN without any value, and infinite for a ratio to nothing."""
+        """Return the metric of all units together; NaN without any value, and infinite for a denominator of 0."""
         is_known = self.is_known
         if not is_known.any():
             return math.nan
@@ -92,7 +92,7 @@ class UnitValues:
 
 @dataclass(frozen=True)
 class Readings:
-    """What a metric counts, in order of unit and time."""
+    """The readings that a metric counts, in order of unit and time."""
 
     metric: Metric
     rows: Observations
@@ -107,7 +107,7 @@ class Readings:
 
     def find(self, unit: Integers, time: Integers | int) -> Integers:
         """Return the row of each unit's first reading from a time on."""
-        return np.searchsorted(self._places, as_places(unit, time))
+        return np.searchsorted(self._sort_keys, as_places(unit, time))
 
     def between(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
         """Return the value of each unit by its readings in a span of time."""
@@ -132,7 +132,7 @@ class Readings:
         return self.between(unit, entered_at + self.metric.least_age, end)
 
     @cached_property
-    def _places(self) -> npt.NDArray[np.complex128]:
+    def _sort_keys(self) -> npt.NDArray[np.complex128]:
         return as_places(self.rows.unit, self.rows.time)
 
     @cached_property
@@ -153,27 +153,30 @@ def each_once(readings: Observations, within: int) -> Observations:
     def order(rows: Integers) -> list[Integers]:
         return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
 
-    reach = np.where((events.version > 0) & ~has_flag, NEVER, within)
-    counts = readings.value != IGNORED
-    counts[has_key] &= ~find_duplicates(events.key, events.time, order, reach)
-    return _break_ties(readings.at(counts).by_unit())
+    max_distance = np.where((events.version > 0) & ~has_flag, NEVER, within)
+    is_counted = readings.value != IGNORED
+    is_counted[has_key] &= ~find_duplicates(events.key, events.time, order, max_distance)
+    return _break_ties(readings.at(is_counted).by_unit())
 
 
 def follows_within(events: Observations, length: int) -> Booleans:
-    """Return which events come less than so many µs after another of their unit. They are in order of unit and time."""
+    """Return which events follow another event of their unit within `length` µs.
+
+    The events must be in order of unit and time.
+    """
     return ~is_first(events.unit) & (np.diff(events.time, prepend=0) < length)
 
 
 def as_places(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:
     """Return numbers that sort by unit and time: complex ones sort by their real part first, and hold µs exactly."""
-    places = np.empty(len(unit), np.complex128)
-    places.real = unit
-    places.imag = time
-    return places
+    keys = np.empty(len(unit), np.complex128)
+    keys.real = unit
+    keys.imag = time
+    return keys
 
 
 def expand_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
-    """Return for all rows of some ranges the number of the range, and the row."""
+    """List all rows in the given ranges: return the index of each row's range, and the row."""
     owner = np.repeat(np.arange(len(start)), length)
     return owner, np.arange(len(owner)) + (start + length - np.cumsum(length))[owner]
 

@@ -3,7 +3,7 @@
 An exposure is one request, as the user saw it, with two exceptions:
 
 - Gateways log attempts. Exposures of one flag, unit, variation and trace are one request, and the last one says whether
-  it failed. Of simultaneous ones, an answer is the last.
+  it failed. Among simultaneous attempts, an answered attempt counts as the last.
 - Flag services log evaluations. These assign their unit, and are no requests.
 
 The failure rate is the share of requests that failed. Each unit has the same weight, so that no script outweighs the
@@ -26,24 +26,25 @@ NO_TRACE: Final = 0
 def find_evaluations(
     variation: Codes, event: Codes, *, names_route: Booleans, fell_back: Booleans, is_unanswered: Booleans
 ) -> Booleans:
-    """Return which exposures of a flag are evaluations: they do not say what ran, while others of their variation do.
+    """Return which exposures are flag evaluations: they name no route, while other exposures of their variation do.
 
-    An evaluation cannot fail or fall back. If such an exposure did, all with its `event` name are requests.
+    An evaluation cannot fail or fall back. If an exposure without a route did, all exposures with its `event` name are
+    requests.
     """
     is_evaluation = np.zeros(len(variation), bool)
     for code in np.unique(variation[~names_route]):
-        is_own = variation == code
-        if (is_own & names_route & ~fell_back).any():
-            is_silent = is_own & ~names_route
-            request_names = event[is_silent & (fell_back | is_unanswered)]
-            is_evaluation |= is_silent & ~np.isin(event, request_names)
+        is_variation = variation == code
+        if (is_variation & names_route & ~fell_back).any():
+            lacks_route = is_variation & ~names_route
+            request_names = event[lacks_route & (fell_back | is_unanswered)]
+            is_evaluation |= lacks_route & ~np.isin(event, request_names)
     return is_evaluation
 
 
 def find_last_attempts(  # noqa: PLR0913 - columns
     unit: Codes, variation: Codes, trace: Codes, time: Integers, *, failed: Booleans, cancelled: Booleans
 ) -> Integers:
-    """Return for each exposure of a flag the row of its request's last one. Evaluations must have `NO_TRACE`."""
+    """Return for each exposure the row of its request's last attempt. Evaluations must have `NO_TRACE`."""
     last_attempts = np.arange(len(unit))
     rows = _rows_with_shared_trace(trace)
     request = [trace[rows], unit[rows], variation[rows]]

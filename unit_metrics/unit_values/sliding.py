@@ -20,7 +20,7 @@ _FILTER_SIZE: Final = 2**19
 
 
 class Stays(NamedTuple):
-    """A row is a unit in consecutive windows in which it has one value."""
+    """A row is a range of consecutive windows in which a unit's value does not change."""
 
     firsts: Observations
     """Its first event in these windows."""
@@ -41,7 +41,10 @@ class SlidingUnits:
 
     @classmethod
     def of_readings(cls, metric: Metric, readings: Observations) -> Self:
-        """Return the units that have readings in a window. These are in order of unit and time, and have variations."""
+        """Return the units that have readings in a window.
+
+        The readings must have variations, and be in order of unit and time.
+        """
         rows = readings.by_variation()
         rows = replace(rows, unit=rows.variation * HASHES + rows.unit)
         if traits(metric.aggregate).reduction.picks == "first":
@@ -50,8 +53,12 @@ class SlidingUnits:
 
     @classmethod
     def of_outcomes(cls, timeline: Timeline) -> Self:
-        """Return the same for a metric's events. The exposure before each says whether it counts, and for whom."""
-        [metric], [readings] = timeline.metric.parts, timeline.distinct
+        """Return the units that have a metric's events in a window.
+
+        The exposure before an event decides whether the event counts, and for which variation.
+        """
+        [metric] = timeline.metric.parts
+        [readings] = timeline.distinct
         rows, exposures = timeline.last_exposures(readings)
         age = readings.time[rows] - exposures.time
         is_known = age < LOOKBACK
@@ -59,9 +66,9 @@ class SlidingUnits:
         variation = readings.variation.copy()
         inherits = is_known & (variation[rows] == ANY_VARIATION)
         variation[rows[inherits]] = exposures.variation[inherits]
-        counts = variation != ANY_VARIATION
-        counts[rows[is_known & ((exposures.label == EXCLUDED) | (age >= metric.window_us))]] = False
-        return cls.of_readings(metric, replace(readings, variation=variation).at(counts))
+        is_counted = variation != ANY_VARIATION
+        is_counted[rows[is_known & ((exposures.label == EXCLUDED) | (age >= metric.window_us))]] = False
+        return cls.of_readings(metric, replace(readings, variation=variation).at(is_counted))
 
     @classmethod
     def of_exposures(cls, timeline: Timeline) -> Self:
@@ -71,7 +78,10 @@ class SlidingUnits:
 
     @classmethod
     def of_ended_windows(cls, timeline: Timeline) -> Self:
-        """Return the units whose metric window ends in a window. Only an exposure after a pause begins one."""
+        """Return the units whose metric window ends in a sliding window.
+
+        Only an exposure after a pause begins a metric window.
+        """
         window = timeline.metric.window_us
         exposures = timeline.exposures.at(timeline.exposures.label >= UNTESTED)
         entries = exposures.at(~follows_within(exposures, min(window, LOOKBACK)))
@@ -119,15 +129,15 @@ class SlidingUnits:
         return self.readings.between(unit, since, until)
 
 
-def select_recent(metric: Metric, seen: Observations, since: int) -> Observations:
+def select_recent(metric: Metric, events: Observations, since: int) -> Observations:
     """Return the events that the spans from a time on depend on. Sorting all of `LOOKBACK` takes five times as long."""
-    is_recent = seen.time >= since - ALLOWED_EARLINESS
-    is_context = (seen.time >= since - LOOKBACK) & (
-        seen.is_exposure | (traits(metric.aggregate).reduction.picks == "first")
+    is_recent = events.time >= since - ALLOWED_EARLINESS
+    is_context = (events.time >= since - LOOKBACK) & (
+        events.is_exposure | (traits(metric.aggregate).reduction.picks == "first")
     )
     has_readings = np.zeros(_FILTER_SIZE, bool)  # units that share a slot only cost time
-    has_readings[seen.unit[is_recent & ~seen.is_exposure] & _FILTER_SIZE - 1] = True
-    return seen.at(is_recent | (is_context & has_readings.take(seen.unit & _FILTER_SIZE - 1)))
+    has_readings[events.unit[is_recent & ~events.is_exposure] & _FILTER_SIZE - 1] = True
+    return events.at(is_recent | (is_context & has_readings.take(events.unit & _FILTER_SIZE - 1)))
 
 
 def _next_window(ends: Integers, time: Integers) -> Integers:

@@ -18,8 +18,8 @@ from unit_metrics.unit_values.observations import ANY_VARIATION, HASHES, OFFLINE
 from unit_metrics.unit_values.observing import states_at
 from unit_metrics.unit_values.readings import Readings, UnitValues, as_places, each_once, follows_within
 
-_FEW: Final = 0.01
-"""With a second reading in a smaller share of units, a metric counts as reported once per unit."""
+_MAX_REPEAT_SHARE: Final = 0.01
+"""A metric counts as reported once per unit if at most this share of units has a second reading."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class Timeline:
 
     @cached_property
     def exposures(self) -> Observations:
-        """In order of unit and time, also those outside the test."""
+        """All exposures, including any outside the test, in order of unit and time."""
         return self.observations.at(self.observations.is_exposure).by_unit()
 
     @cached_property
@@ -42,16 +42,16 @@ class Timeline:
 
     @cached_property
     def distinct(self) -> Sequence[Observations]:
-        """The readings of each part of the metric, each once."""
-        seen = self.observations
-        parts = [seen.at(~seen.is_exposure & (seen.label == number)) for number in range(len(self.metric.parts))]
+        """The readings of each part of the metric, without duplicates."""
+        events = self.observations
+        parts = [events.at(~events.is_exposure & (events.label == number)) for number in range(len(self.metric.parts))]
         return [each_once(part, self.contract.window_us) for part in parts]
 
     @cached_property
     def readings(self) -> Sequence[Readings]:
-        """Those that count for entries. A unit keeps the events of every variation that it was exposed to."""
-        kept = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct]
-        return [*map(Readings.of, self.metric.parts, kept)]
+        """The readings that count for entries. A unit keeps the events of every variation that it was exposed to."""
+        valid = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct]
+        return [*map(Readings.of, self.metric.parts, valid)]
 
     def values(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
         """Return the values of some entries by their readings before a time."""
@@ -65,12 +65,13 @@ class Timeline:
         return Entries(self, firsts, firsts.time + self.metric.window_us)
 
     def repeated_entries(self) -> "Entries":
-        """Return each unit at its first exposure in each `period_of` the metric, so that later harm shows too.
+        """Return each unit at its first exposure in each `reentry_period`, so that later harm shows too.
 
-        Periods begin at another time for each unit. An entry ends the window of the one before, so it is left out if
-        the metric needs the rest of that window.
+        The periods are staggered by unit. A new entry ends the metric window of the previous entry, so the new entry is
+        left out if the metric needs the rest of that window.
         """
-        period, window = period_of(self.metric), self.metric.window_us
+        period = period_of(self.metric)
+        window = self.metric.window_us
         shift = (self.tested.unit / HASHES * period).astype(np.int64)
         entries = _first_of_runs(self.tested, self.tested.unit, (self.tested.time + shift) // period)
         if may_wait(self.metric) or any(part.after_us for part in self.metric.parts):
@@ -93,7 +94,7 @@ class Timeline:
     def is_repeated(self, part: int = 0) -> bool:
         """Return whether units have several readings in a metric window."""
         is_further = follows_within(self.distinct[part], self.metric.parts[part].window_us)
-        return bool(is_further.sum() > _FEW * (~is_further).sum())
+        return bool(is_further.sum() > _MAX_REPEAT_SHARE * (~is_further).sum())
 
     def last_exposures(self, readings: Observations) -> tuple[Integers, Observations]:
         """Return the rows of the readings that follow an exposure of their unit, and the last such exposure of each."""
@@ -105,10 +106,10 @@ class Timeline:
 
     def _is_mismatched(self, readings: Observations) -> Booleans:
         exposures = self.exposures.at(self.exposures.label != OFFLINE)
-        met = exposures.unit << 16 | exposures.variation
-        met = np.append(-1, np.sort(met[is_first(met)]))
+        exposed = exposures.unit << 16 | exposures.variation
+        exposed = np.append(-1, np.sort(exposed[is_first(exposed)]))
         named = readings.unit << 16 | readings.variation
-        is_mismatched: Booleans = met[np.searchsorted(met, named, "right") - 1] != named
+        is_mismatched: Booleans = exposed[np.searchsorted(exposed, named, "right") - 1] != named
         return is_mismatched & np.not_equal(readings.variation, ANY_VARIATION)
 
     def _is_from_outage(self, readings: Observations) -> Booleans:
@@ -131,7 +132,7 @@ class Entries:
         self._final = timeline.values(exposures.unit, exposures.time, end).at(by_time)
 
     def between(self, since: int, until: int, variations: Sequence[int]) -> Integers:
-        """Return the rows of those that entered some variations in a span of time."""
+        """Return the rows of the units that entered these variations in a span of time."""
         first, stop = np.searchsorted(self.exposures.time, [since, until])
         is_wanted = [self.exposures.variation[first:stop] == variation for variation in variations]
         return np.flatnonzero(np.logical_or.reduce(is_wanted)) + int(first)
