@@ -96,7 +96,7 @@ def _timeline(under: UnderFlag, width: int) -> Table:
             str(line.number or ""),
             time,
             "\n".join([line.brackets, *[line.brackets.translate(_BELOW)] * (len(details) - 1)]),
-            line.what,
+            line.kind,
             Text(line.fate, _STYLES.get(line.fate, "")),
             Text("\n".join(details)),
             style="" if line.number else "dim",

@@ -1,4 +1,4 @@
-"""A candidate's metrics with their verdicts, and what else proofs and decisions ask about it."""
+"""A candidate's metrics with their verdicts, and the other properties that proofs and decisions need."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -24,7 +24,7 @@ from readout.thresholds import DAY_TOLERANCE, SOURCE_DELAY, UNRELAYED_SHARE
 from readout.verdicts import Circumstances, Judgement, judge
 from unit_metrics.population.cohort import Both
 
-_LARGEST: Final = 1e60
+_MAX_MAGNITUDE: Final = 1e60
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class Assessment:
 
     @property
     def is_concurrent(self) -> bool:
-        """Whether the two ever got units at the same time."""
+        """Whether control and the candidate ever got units at the same time."""
         return any(period.weight for period in self.trial.periods)
 
     @property
@@ -78,21 +78,21 @@ class Assessment:
 
     @property
     def refused(self) -> Both[int]:
-        """The records of each that were refused, and that nothing has made up for."""
+        """How many records of each variation were refused, and have not been replayed or replaced."""
         return Both(*(self.observed.losses.refused.get(name, 0) for name in self.names))
 
     @property
     def has_unequal_refusals(self) -> bool:
-        """Whether one of the two lost more records than the other. Those that remain may flatter the candidate."""
+        """Whether one variation lost more records than the other, which may bias the result for the candidate."""
         return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
 
     @property
     def unexposed(self) -> Both[int]:
-        """The units of each that have outcomes before any exposure."""
+        """How many units of each variation have outcomes before any exposure."""
         return Both(*(self.observed.losses.unexposed.get(name, 0) for name in self.names))
 
     @cached_property
-    def _exposed(self) -> Both[float]:
+    def _exposed_shares(self) -> Both[float]:
         units = [self.observed.units[name] for name in self.names]
         if self.has_unequal_refusals or not exposed_unequally(self.unexposed, units):  # one objection per cause
             return Both(1.0, 1.0)
@@ -117,12 +117,12 @@ class Assessment:
         final = self.trial.metrics[self.primary.name].final if self.primary else None
         if self.primary is None or final is None:
             return False
-        has_values = all(has_enough_values(each, self.primary) for each in final)
+        has_values = all(has_enough_values(sample, self.primary) for sample in final)
         return has_values and min(sample.units for sample in final) >= self._minimum_units
 
     @cached_property
     def needed(self) -> Needed | None:
-        """The variation that lacks most of the units which the flag file asks for."""
+        """The variation that is furthest below `minimumUnits`; None if both variations have enough units."""
         minimum = self._minimum_units
         count = min(self.trial.units)
         if count >= minimum:
@@ -132,7 +132,7 @@ class Assessment:
 
     @cached_property
     def runs_until(self) -> datetime | None:
-        """When the primary metric will be known for as many days of entry as the flag file asks for; None if it is."""
+        """When the primary metric will be known for `minimumDays` of entries; None if it already is."""
         if self.primary is None:
             return None
         days = self.trial.metrics[self.primary.name].days
@@ -153,13 +153,13 @@ class Assessment:
         return Objection(cause, self.names._asdict() | figures, metrics, breaks)
 
     def judge_part(self, metric: Metric | Ratio, pair: Pair, level: Level) -> Judgement:
-        """Judge a metric for some of the units, such as a segment, with the margin of all."""
+        """Judge a metric for a subgroup of the units, such as a segment, with the metric's usual margin."""
         standard = Standard(level, contrast=self.trial.metrics[metric.name].contrast)
         return judge(metric, MetricSeen(pair), standard, self.circumstances_of_parts)
 
     @cached_property
     def circumstances_of_parts(self) -> Circumstances:
-        """Those for some of the units. What is missing is judged once, for all units."""
+        """The context for judging a subgroup. It omits missing data, which is judged once, for all units."""
         imported = self.observed.imported
         return Circumstances(
             is_comparable=self.is_comparable,
@@ -172,10 +172,10 @@ class Assessment:
 
     def clean_row(self, metric: Metric | Ratio) -> MetricRow:
         """Return the row of the first metric without the units that had an incident."""
-        seen = replace(
+        stats = replace(
             self.trial.metrics[metric.name], overall=self.trial.clean, declared=None, final=None, dominants=()
         )
-        return self._row(metric, self._judge(metric, seen))
+        return self._row(metric, self._judge(metric, stats))
 
     def segment_rows(self, metric: Metric | Ratio) -> Iterator[SegmentRow]:
         level = self.budget.segments(self.segment_count)
@@ -185,7 +185,7 @@ class Assessment:
     @property
     def segment_count(self) -> int:
         """How many comparisons of segments share one error rate."""
-        return sum(len(seen.segments) for seen in self.trial.metrics.values())
+        return sum(len(stats.segments) for stats in self.trial.metrics.values())
 
     def trends(self) -> Iterator[Trend]:
         """Yield for each metric how its effect has developed."""
@@ -194,7 +194,7 @@ class Assessment:
             for point in self.trial.metrics[metric.name].trend:
                 if effect := compare(point.pair, metric, self.standard(metric)).effect:
                     figures = map(rounded, (effect.absolute.estimate, effect.absolute.low, effect.absolute.high))
-                    points.append(TrendPoint(to_second(point.at), sum(each.units for each in point.pair), *figures))
+                    points.append(TrendPoint(to_second(point.at), sum(sample.units for sample in point.pair), *figures))
             yield Trend(metric.name, self.names.candidate, points)
 
     def unrelayed(self, metric: Metric | Ratio) -> int:
@@ -204,16 +204,17 @@ class Assessment:
         return lost if lost > UNRELAYED_SHARE * read else 0
 
     def standard(self, metric: Metric | Ratio) -> Standard:
-        """Return what a metric must meet in the sequential test."""
+        """Return the criteria that a metric must meet in the sequential test."""
         return Standard(
             level=self.budget.metric(metric.role),
             limit=self.budget.guardrail_limit if metric.role == "guardrail" else None,
             contrast=self.trial.metrics[metric.name].contrast,
-            exposed=self._exposed,
+            exposed=self._exposed_shares,
         )
 
-    def _judge(self, metric: Metric | Ratio, seen: MetricSeen) -> Judgement:
-        first, last = self.observed.first, self.observed.last
+    def _judge(self, metric: Metric | Ratio, stats: MetricSeen) -> Judgement:
+        first = self.observed.first
+        last = self.observed.last
         circumstances = replace(
             self.circumstances_of_parts,
             has_unequal_refusals=self.has_unequal_refusals or self.unrelayed(metric) > 0,
@@ -224,21 +225,25 @@ class Assessment:
         final = replace(standard, limit=self.budget.final_guardrail_limit)
         if metric.role == "primary":
             final = replace(standard, level=self.budget.final)
-        return judge(metric, seen, standard, circumstances, final if self.has_final else None)
+        return judge(metric, stats, standard, circumstances, final if self.has_final else None)
 
     def _row(self, metric: Metric | Ratio, judgement: Judgement) -> MetricRow:
-        seen, comparison = self.trial.metrics[metric.name], judgement.comparison
+        stats = self.trial.metrics[metric.name]
+        comparison = judgement.comparison
         is_open = judgement.ruling.verdict in {"open", "too_few"}
-        is_imported = self.observed.imported is not None
+        needs_sample_size = is_open and self.observed.imported is not None
+        ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
+        units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
+
         return metric_row(
             metric,
             self.names.candidate,
             judgement,
-            seen,
+            stats,
             chosen_later=metric.name in self.observed.chosen_later,
             is_provisional=self.observed.phase != "ab",
-            ready_at=self._forecast.ready_at(metric, seen, comparison) if is_open else None,
-            units_needed=self._forecast.units_needed(metric, seen, comparison) if is_open and is_imported else None,
+            ready_at=ready_at,
+            units_needed=units_needed,
         )
 
     @property
@@ -263,16 +268,16 @@ def state_of(contract: Contract, observed: Observed) -> State | None:
 
 def assess(contract: Contract, observed: Observed, control: str) -> list[Assessment]:
     """Return the assessment of each candidate."""
-    _check_sizes(observed)
+    _check_magnitudes(observed)
     return [Assessment(contract, observed, Both(control, name)) for name in observed.trials]
 
 
-def _check_sizes(observed: Observed) -> None:
+def _check_magnitudes(observed: Observed) -> None:
     """Raise EvidenceError for values whose squares would overflow."""
     for trial in observed.trials.values():
-        for name, seen in trial.metrics.items():
-            arms = [sample.arm for sample in seen.overall if sample.arm]
-            if any(max(abs(arm.value), arm.variance**0.5) > _LARGEST for arm in arms):
+        for name, stats in trial.metrics.items():
+            arms = [sample.arm for sample in stats.overall if sample.arm]
+            if any(max(abs(arm.value), arm.variance**0.5) > _MAX_MAGNITUDE for arm in arms):
                 raise EvidenceError(
                     f"the values of {name} are too large to compare; find the service that publishes them, and take "
                     "the metric out of the flag file until then"

@@ -1,4 +1,4 @@
-"""The table of checks: whether variations lose and mix up units alike. The proofs decide; this table describes."""
+"""Builds the table of checks, which compares the variations' losses and incidents. Only the proofs decide."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
@@ -34,7 +34,7 @@ def exposed_unequally(unexposed: Sequence[int], units: Sequence[int]) -> bool:
 
 def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
     """Return whether variations differ in refused records, beyond chance and by enough to matter."""
-    rates = [count / of for count, of in zip(records, units, strict=True) if of]
+    rates = [count / unit_count for count, unit_count in zip(records, units, strict=True) if unit_count]
     return bool(rates) and max(rates) - min(rates) > REFUSAL_GAP and uneven(records, units)
 
 

@@ -1,4 +1,9 @@
-"""Compares one metric of two samples: the effect, and what its interval shows if missing values were the worst ones."""
+"""Compares one metric of two samples, by a superiority test and a non-inferiority test.
+
+Both tests assume the worst case for missing values. For example, take a success rate with a margin of 2 points, and an
+effect of +1 point with the interval -1 to +3. The candidate is `as_good`, because it loses 1 point at most. If missing
+values could hide another 1.5 points, the finding is `open`.
+"""
 
 import math
 from collections.abc import Sequence
@@ -18,21 +23,21 @@ from unit_metrics.population.cohort import Both
 Finding = Literal["worse", "open", "as_good", "better"]
 """What an interval shows, in ascending order. `readout.verdicts` decides whether that can be believed."""
 
-_NO_CONTRAST: Final = 0.01  # stands for less, so that a loss stays finite
-_UNBOUNDED_CONTRAST: Final = 0.95  # for quantiles that version 0.2.0 saved, without their worst case
+_CONTRAST_FLOOR: Final = 0.01  # keeps a loss finite when it is divided by the contrast
+_MIN_CONTRAST_WITHOUT_BOUND: Final = 0.95  # for quantiles that version 0.2.0 saved, without their worst case
 
 
 @dataclass(frozen=True, slots=True)
 class Standard:
-    """What a comparison must meet."""
+    """The confidence levels of a comparison, and the corrections that it must apply."""
 
     level: Level
     limit: Level | None = None
-    """The level of the interval's bad end, if it has its own."""
+    """A separate confidence level for the harmful end of the interval, if there is one."""
     contrast: float = 1.0
-    """How different what the variations ran was, from 0 to 1. Dilution hides harm, so the margin shrinks with it."""
+    """How much the routes that actually ran differ, from 0 to 1. Dilution hides harm, so it shrinks the margin."""
     exposed: Both[float] = Both(1.0, 1.0)  # noqa: RUF009 - immutable
-    """The share of each variation's units that have an exposure, if they differ in it."""
+    """The share of each variation's units that have an exposure; 1 unless the shares differ significantly."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,14 +46,14 @@ class Comparison:
 
     pair: Pair
     margin: Margin
-    """The non-inferiority margin. In the metric's own unit if control is too close to 0 for a share of it."""
+    """The non-inferiority margin. It is absolute if control is too close to 0 for a relative margin."""
     shortfalls: Sequence[Shortfall]
     effect: Effect | None = None
     """None where either side has fewer than two values."""
     loss: float | None = None
-    """How much worse it could still be, in the unit of `margin`; below 0 if it is better even then."""
+    """How much worse the candidate could still be, in the unit of `margin`; negative if it is surely better."""
     has_enough: bool = False
-    """Whether both sides have the values that the interval needs to hold."""
+    """Whether both variations have enough values for a valid interval."""
     finding: Finding = "open"
     hidden: float = 0.0
     """The loss that other routes' values may add to a quantile, after any gain, in the metric's own unit."""
@@ -59,51 +64,52 @@ class Comparison:
         return self.margin.in_unit_of(_arm(self.pair.control).value)
 
 
-def compare(pair: Pair, metric: Metric | Ratio, standard: Standard) -> Comparison:
+def compare(pair: Pair, metric: Metric | Ratio, criteria: Standard) -> Comparison:
     """Compare a candidate with control. Without a margin in the flag file, any harm that is shown is too much."""
     pair = among_respondents(pair, metric)
-    shortfalls = find_shortfalls(pair, metric, standard.level.alpha, standard.exposed)
+    missing_data = find_shortfalls(pair, metric, criteria.level.alpha, criteria.exposed)
     margin = metric.margin or DEFAULT_MARGIN
     control, candidate = map(_arm, pair)
-    fewest = min(control.count, candidate.count)
-    if fewest < 2:  # noqa: PLR2004 - no variance
-        return Comparison(pair, margin, shortfalls)
+    min_count = min(control.count, candidate.count)
+    if min_count < 2:  # noqa: PLR2004 - no variance
+        return Comparison(pair, margin, missing_data)
 
-    strict = _estimate(pair, metric, standard.level)
+    strict = _estimate(pair, metric, criteria.level)
     effect = strict
-    if standard.limit:
-        effect = _with_bad_end_of(_estimate(pair, metric, standard.limit), strict, metric.goal)
+    if criteria.limit:
+        effect = _with_bad_end_of(_estimate(pair, metric, criteria.limit), strict, metric.goal)
     if margin.is_relative and not effect.relative:
         margin = Margin(margin.in_unit_of(control.value), is_relative=False)
 
-    flattery = sum(shortfall.flattery(metric.goal) for shortfall in shortfalls)
-    detraction = sum(shortfall.detraction(metric.goal) for shortfall in shortfalls)
-    is_better = strict.absolute.towards(metric.goal).low > flattery
+    favourable_bias = sum(missing.flattery(metric.goal) for missing in missing_data)
+    adverse_bias = sum(missing.detraction(metric.goal) for missing in missing_data)
+    is_better = strict.absolute.towards(metric.goal).low > favourable_bias
 
-    # From here on, all is in the unit of the margin, and an improvement is above 0.
+    # From here on, figures are in the unit of the margin, and an improvement is positive.
     scale = abs(control.value) if margin.is_relative else 1
     improvement = _improvement(effect, metric, margin)
-    loss = flattery / scale - improvement.low
+    loss = favourable_bias / scale - improvement.low
     hidden = 0.0
-    if undiluted := _undiluted(pair):
-        bound = _estimate(undiluted, metric, standard.limit or standard.level)
-        observed, worst = (each.absolute.towards(metric.goal).estimate for each in (effect, bound))
+    if undiluted := _undiluted_pair(pair):
+        bound = _estimate(undiluted, metric, criteria.limit or criteria.level)
+        observed = effect.absolute.towards(metric.goal).estimate
+        worst = bound.absolute.towards(metric.goal).estimate
         hidden = max(min(observed, 0) - worst, 0)
-        loss = flattery / scale - _improvement(bound, metric, margin, scale).low
+        loss = favourable_bias / scale - _improvement(bound, metric, margin, scale).low
     elif loss > 0:
-        loss /= max(standard.contrast, _NO_CONTRAST)
+        loss /= max(criteria.contrast, _CONTRAST_FLOOR)
 
-    needed_contrast = _UNBOUNDED_CONTRAST if metric.quantile and not undiluted else LEAST_CONTRAST
+    needed_contrast = _MIN_CONTRAST_WITHOUT_BOUND if metric.quantile and not undiluted else LEAST_CONTRAST
     has_enough = all(has_enough_values(sample, metric) for sample in pair)
     finding: Finding = "open"
-    if has_enough and improvement.high + detraction / scale < -(margin.amount if metric.margin else 0):
+    if has_enough and improvement.high + adverse_bias / scale < -(margin.amount if metric.margin else 0):
         finding = "worse"
     elif has_enough and is_better:
         finding = "better"
-    elif has_enough and loss < margin.amount and has_margin(metric) and standard.contrast >= needed_contrast:
+    elif has_enough and loss < margin.amount and has_margin(metric) and criteria.contrast >= needed_contrast:
         finding = "as_good"
-    effect = _within_the_possible(effect, pair, metric)
-    return Comparison(pair, margin, shortfalls, effect, loss, has_enough, finding, hidden)
+    effect = _clip_to_possible_range(effect, pair, metric)
+    return Comparison(pair, margin, missing_data, effect, loss, has_enough, finding, hidden)
 
 
 def looks_worse(comparison: Comparison, metric: Metric | Ratio) -> bool:
@@ -115,20 +121,20 @@ def looks_worse(comparison: Comparison, metric: Metric | Ratio) -> bool:
 
 
 def has_margin(metric: Metric | Ratio) -> bool:
-    """Return whether a metric can be as good. Nobody has said how much worse a primary one without a margin may be."""
+    """Return whether a metric can get the verdict `as_good`. A primary metric needs an explicit margin for that."""
     return metric.margin is not None or metric.role != "primary"
 
 
 def has_enough_values(sample: Sample, metric: Metric | Ratio) -> bool:
-    """Return whether a variation has the values for a verdict. A quantile needs some beyond it."""
+    """Return whether a variation has enough values for a verdict. A quantile also needs values in its tail."""
     units = _arm(sample).count
     if not metric.quantile:
         return units >= units_needed(metric.kind)
     if metric.per_call and units >= units_needed("quantile"):
         return True
 
-    for_tail = round(VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
-    return units >= units_needed("mean") and max(units, sample.independent) >= for_tail
+    needed_for_tail = round(VALUES_IN_TAIL / min(metric.quantile, 1 - metric.quantile))
+    return units >= units_needed("mean") and max(units, sample.independent) >= needed_for_tail
 
 
 def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
@@ -138,7 +144,7 @@ def _estimate(pair: Pair, metric: Metric | Ratio, level: Level) -> Effect:
     if pair.control.ladder and pair.candidate.ladder:
         return effect_of(*(quantile_reach(sample.ladder, errors) for sample in pair))
 
-    rare = 1.0 if metric.kind == "proportion" else max(map(_usual_reading, pair))
+    rare = 1.0 if metric.kind == "proportion" else max(map(_typical_reading, pair))
     return effect_of(*mean_reaches(control, candidate, errors, rare))
 
 
@@ -150,8 +156,8 @@ def _improvement(effect: Effect, metric: Metric | Ratio, margin: Margin, scale: 
     return Interval(absolute.estimate / scale, absolute.low / scale, absolute.high / scale).towards(metric.goal)
 
 
-def _undiluted(pair: Pair) -> Pair | None:
-    """Return the worst case for the quantiles of the two routes themselves; None unless they were mixed."""
+def _undiluted_pair(pair: Pair) -> Pair | None:
+    """Return the worst-case quantiles of each variation's own route; None if no variation ran a mix of routes."""
     if not any(sample.undiluted for sample in pair):
         return None
     return Both(*(replace(sample, ladder=sample.undiluted or sample.ladder) for sample in pair))
@@ -171,11 +177,12 @@ def _with_bad_end_of(lenient: Effect, strict: Effect, goal: str) -> Effect:
     return Effect(combine(lenient.absolute, strict.absolute), relative)
 
 
-def _within_the_possible(effect: Effect, pair: Pair, metric: Metric | Ratio) -> Effect:
+def _clip_to_possible_range(effect: Effect, pair: Pair, metric: Metric | Ratio) -> Effect:
     """Cut the limits where the candidate's value would be below 0, or a proportion above 1."""
     control = _arm(pair.control).value
     is_proportion = metric.kind == "proportion"
-    lowest = -control if is_proportion or not any(sample.may_be_negative for sample in pair) else -math.inf
+    is_non_negative = is_proportion or not any(sample.may_be_negative for sample in pair)
+    lowest = -control if is_non_negative else -math.inf
     highest = 1 - control if is_proportion else math.inf
 
     def cut(interval: Interval, scale: float) -> Interval:
@@ -184,8 +191,8 @@ def _within_the_possible(effect: Effect, pair: Pair, metric: Metric | Ratio) -> 
     return Effect(cut(effect.absolute, 1), cut(effect.relative, abs(control)) if effect.relative else None)
 
 
-def _usual_reading(sample: Sample) -> float:
-    """Return what a single unit may add that most do not have: the usual size of what was read."""
+def _typical_reading(sample: Sample) -> float:
+    """Return the typical size of a reading: how much one more unit with a rare event could add."""
     arm = _arm(sample)
     if not sample.read:
         return 0.0

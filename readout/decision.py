@@ -29,15 +29,15 @@ PROPOSALS: Final[Mapping[NextStep | None, Proposal]] = {
     "pause": "pause",
     "roll_back": "roll_back",
 }
-"""What programs act on. The other steps have no proposal."""
+"""The proposal that programs act on, for each step. The other steps have no proposal."""
 
 _NO_METRIC: Final[Sequence[str | None]] = [None]
 
-_HARM_ANYWHERE: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
-"""What shows harm without a comparison."""
+_ABSOLUTE_HARM_RULES: Final[Sequence[Rule]] = ("rollback_rule", "threshold")
+"""The rules that show harm without a comparison with control."""
 
-_HIDES_HARM: Final[Sequence[Rule]] = ("accounted", "refused", "balance")
-"""With these broken, even a worse primary metric may be an artefact."""
+_DATA_INTEGRITY_RULES: Final[Sequence[Rule]] = ("accounted", "refused", "balance")
+"""If one of these rules is broken, even a worse primary metric may be an artefact."""
 
 
 class Advice(NamedTuple):
@@ -48,43 +48,46 @@ class Advice(NamedTuple):
 
 
 def prove(assessment: Assessment) -> list[Proof]:
-    """Return the four proofs. Employees are not a random sample, so their traffic breaks none by a comparison."""
-    proofs = [each(assessment) for each in (prove_assignment, prove_execution, prove_evidence, prove_control)]
+    """Return the four proofs.
+
+    In the state `internal`, comparisons break no proof, because employees are not a random sample.
+    """
+    proofs = [check(assessment) for check in (prove_assignment, prove_execution, prove_evidence, prove_control)]
     if assessment.observed.phase != "internal":
         return proofs
 
     def soften(objection: Objection) -> Objection:
-        return replace(objection, breaks=objection.breaks and objection.rule in _HARM_ANYWHERE)
+        return replace(objection, breaks=objection.breaks and objection.rule in _ABSOLUTE_HARM_RULES)
 
     return [replace(proof, objections=[*map(soften, proof.objections)]) for proof in proofs]
 
 
 def advise(assessment: Assessment, proofs: Sequence[Proof]) -> Advice:
-    """Return the next step. Harm comes first in every state, unless the candidate is already out of use for good."""
+    """Return the next step. Harm comes first in every state, unless the candidate is permanently out of use."""
     if assessment.circumstances_of_parts.is_guessed:
         return Advice(None, [])
 
-    case = _Case(assessment, proofs, STAGES[assessment.state])
-    harm = case.harm()
+    adviser = _Adviser(assessment, proofs, STAGES[assessment.state])
+    harm = adviser.on_harm()
     is_in_use = assessment.trial.calls.is_running.candidate and not assessment.observed.is_superseded
     if harm and (is_in_use or not assessment.is_decided):
         return harm
 
-    if assessment.state == "cleanup" and case.is_cleaned_up(is_harmful=harm is not None):
-        return case.after_cleanup()
+    if assessment.state == "cleanup" and adviser.is_cleaned_up(is_harmful=harm is not None):
+        return adviser.after_cleanup()
     if harm:
         return Advice("keep_control", harm.reasons)
-    return case.after_test() if assessment.observed.phase == "ab" else case.before_test()
+    return adviser.after_test() if assessment.observed.phase == "ab" else adviser.before_test()
 
 
 def reasons_of(assessment: Assessment, objections: Iterable[Objection]) -> list[ReasonRow]:
     """Return a row for each objection, and for each metric that it is about."""
     name = assessment.names.candidate
-    return [
-        ReasonRow(name, objection.rule, metric, str(objection))
-        for objection in objections
-        for metric in objection.metrics or _NO_METRIC
-    ]
+    reasons = []
+    for objection in objections:
+        for metric in objection.metrics or _NO_METRIC:
+            reasons.append(ReasonRow(name, objection.rule, metric, str(objection)))  # noqa: PERF401 - reads better
+    return reasons
 
 
 def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
@@ -95,30 +98,32 @@ def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
 def _is_confined_to_segments(broken: Sequence[Objection], worse: Sequence[Metric | Ratio]) -> bool:
     """Return whether segments are harmed, and explain every metric that is worse overall or in recent traffic."""
     explained = {metric for objection in broken if objection.rule == "segment" for metric in objection.metrics}
-    harmed = {metric.name for metric in worse} | {metric for objection in broken for metric in objection.metrics}
-    return bool(explained) and harmed == explained and all(each.rule in {"segment", "recent"} for each in broken)
+    harmed = {metric.name for metric in worse}
+    harmed.update(metric for objection in broken for metric in objection.metrics)
+    has_other_fault = any(objection.rule not in {"segment", "recent"} for objection in broken)
+    return bool(explained) and harmed == explained and not has_other_fault
 
 
 @dataclass(frozen=True)
-class _Case:
-    """All that is known of a candidate."""
+class _Adviser:
+    """Chooses the next step for one candidate, from its assessment, its proofs and the current state."""
 
     assessment: Assessment
     proofs: Sequence[Proof]
     stage: Stage
 
-    def harm(self) -> Advice | None:
+    def on_harm(self) -> Advice | None:
         """Return how to stop the candidate, if a deciding metric is worse or a proof is broken."""
         assessment = self.assessment
         broken = [objection for proof in self.proofs for objection in proof.objections if objection.breaks]
         worse = [metric for metric in assessment.deciding if assessment.verdict(metric) == "worse"]
-        reasons = [*self._by_verdicts(worse), *reasons_of(assessment, broken)]
+        reasons = [*self._verdict_reasons(worse), *reasons_of(assessment, broken)]
         if not reasons:
             return None
         if not assessment.trial.calls.is_running.candidate:
-            reasons += self._because("stopped")
+            reasons += self._reasons_for("stopped")
 
-        is_sound = not any(objection.rule in _HIDES_HARM for objection in broken)
+        is_sound = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
         if is_sound and assessment.primary in worse:
             return Advice("roll_back", reasons)
         return Advice("exclude_segment" if _is_confined_to_segments(broken, worse) else "pause", reasons)
@@ -133,23 +138,23 @@ class _Case:
             return self._after_halt(halt)
 
         is_internal = assessment.state == "internal"
-        waits = self._unshown(self.stage.proofs)
-        waits += self._too_few(ROUTE_SAMPLE) if is_internal else self._canary_waits()
-        if waits:
-            return Advice(self.stage.waiting, waits)
-        return Advice(self.stage.good, [*self._because("route_runs" if is_internal else "harmless_canary")])
+        blockers = self._objections_to(self.stage.proofs)
+        blockers += self._too_few(ROUTE_SAMPLE) if is_internal else self._canary_blockers()
+        if blockers:
+            return Advice(self.stage.waiting, blockers)
+        return Advice(self.stage.good, [*self._reasons_for("route_runs" if is_internal else "harmless_canary")])
 
     def after_test(self) -> Advice:
         assessment = self.assessment
-        waits = self._waits()
-        reasons = waits or self._gains()
+        blockers = self._blockers()
+        reasons = blockers or self._gains()
         if assessment.state == "cleanup":
-            loser = assessment.names.candidate if waits else assessment.names.control
-            reasons = [*self._because("still_runs", variation=loser), *reasons]
+            loser = assessment.names.candidate if blockers else assessment.names.control
+            reasons = [*self._reasons_for("still_runs", variation=loser), *reasons]
 
-        if self.stage.good is None or any(reason.rule == "import" for reason in waits):
+        if self.stage.good is None or any(reason.rule == "import" for reason in blockers):
             return Advice(None, reasons)
-        if not waits:
+        if not blockers:
             is_rolled_out = not assessment.trial.calls.is_running.control
             return Advice("make_default" if is_rolled_out else self.stage.good, reasons)
         if assessment.has_final and not self._has_gain:
@@ -159,74 +164,80 @@ class _Case:
         if halt is None:
             return Advice(self.stage.waiting, reasons)
         if awaits_values(assessment):
-            return Advice(self.stage.waiting, [*self._because("last_values", halt=halt.reason), *reasons])
+            return Advice(self.stage.waiting, [*self._reasons_for("last_values", halt=halt.reason), *reasons])
         return self._after_halt(halt, reasons)
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
-        """Return whether one of the two is out of use, and is not the winner."""
+        """Return whether the losing variation is out of use."""
         quiet_days = self.assessment.trial.calls.quiet_days
-        return bool(quiet_days.control or (quiet_days.candidate and (is_harmful or self._waits())))
+        if quiet_days.control:
+            return True
+        return bool(quiet_days.candidate and (is_harmful or self._blockers()))
 
     def after_cleanup(self) -> Advice:
         assessment = self.assessment
         quiet_days = assessment.trial.calls.quiet_days
         unused = assessment.names.candidate if quiet_days.candidate > quiet_days.control else assessment.names.control
         results = [metric for metric in assessment.deciding if assessment.verdict(metric) in {"better", "worse"}]
-        return Advice("remove_route", [*self._because("unused_route", variation=unused), *self._by_verdicts(results)])
+        return Advice(
+            "remove_route", [*self._reasons_for("unused_route", variation=unused), *self._verdict_reasons(results)]
+        )
 
     @property
-    def _better(self) -> list[Metric | Ratio]:
+    def _better_metrics(self) -> list[Metric | Ratio]:
         return [metric for metric in ordered(self.assessment.contract) if self.assessment.verdict(metric) == "better"]
 
     @property
     def _has_gain(self) -> bool:
-        """Whether the primary metric is better, or as good while another one is better."""
+        """Whether the primary metric is better, or is as good while another metric is better."""
         primary = self.assessment.primary
-        return primary is not None and self.assessment.verdict(primary) in GOOD and bool(self._better)
+        return primary is not None and self.assessment.verdict(primary) in GOOD and bool(self._better_metrics)
 
     def _gains(self) -> list[ReasonRow]:
-        return self._by_verdicts(dict.fromkeys(filter(None, [self.assessment.primary, *self._better])))
+        return self._verdict_reasons(dict.fromkeys(filter(None, [self.assessment.primary, *self._better_metrics])))
 
-    def _waits(self) -> list[ReasonRow]:
-        """Return what keeps the candidate from winning."""
-        assessment, primary = self.assessment, self.assessment.primary
-        waits = self._unshown(self.stage.proofs)
+    def _blockers(self) -> list[ReasonRow]:
+        """Return the reasons why the candidate has not won yet."""
+        assessment = self.assessment
+        primary = self.assessment.primary
+        blockers = self._objections_to(self.stage.proofs)
         if primary is None:
-            return [*waits, *self._because("no_primary_metric")]
+            return [*blockers, *self._reasons_for("no_primary_metric")]
 
         undecided = [
-            each for each in assessment.deciding if each is not primary and assessment.verdict(each) not in GOOD
+            metric for metric in assessment.deciding if metric is not primary and assessment.verdict(metric) not in GOOD
         ]
-        waits += self._by_verdicts(undecided if self._has_gain else [primary, *undecided])
-        return [*waits, *self._minimum_waits(primary)]
+        blockers += self._verdict_reasons(undecided if self._has_gain else [primary, *undecided])
+        return [*blockers, *self._unmet_minimums(primary)]
 
-    def _minimum_waits(self, primary: Metric | Ratio) -> Iterator[ReasonRow]:
-        """Yield the units and days that the flag file asks for, and that the test lacks."""
+    def _unmet_minimums(self, primary: Metric | Ratio) -> Iterator[ReasonRow]:
+        """Yield a reason if the test has not reached `minimumUnits`, and another for `minimumDays`."""
         assessment = self.assessment
-        if lack := assessment.needed:
+        if deficit := assessment.needed:
             unit = unit_name(assessment.contract.assignment_unit)
-            figures = {"variation": lack.variation, "units": lack.units, "minimum": lack.minimum, "unit": unit}
-            if lack.ready_at:
-                date = ahead(lack.ready_at, assessment.observed.as_of)
-                yield from self._because("too_early_until", date=date, **figures)
+            figures = {"variation": deficit.variation, "units": deficit.units, "minimum": deficit.minimum, "unit": unit}
+            if deficit.ready_at:
+                date = ahead(deficit.ready_at, assessment.observed.as_of)
+                yield from self._reasons_for("too_early_until", date=date, **figures)
             else:
-                yield from self._because("too_early" if assessment.gains_units else "too_small", **figures)
+                yield from self._reasons_for("too_early" if assessment.gains_units else "too_small", **figures)
 
         if assessment.runs_until:
             cause = "too_young" if assessment.gains_units else "too_short"
-            yield from self._because(
+            yield from self._reasons_for(
                 cause, days=assessment.trial.metrics[primary.name].days, date=assessment.runs_until
             )
 
-    def _canary_waits(self) -> Iterator[ReasonRow]:
+    def _canary_blockers(self) -> Iterator[ReasonRow]:
         assessment = self.assessment
         yield from self._too_few(MANY)
         if not assessment.is_concurrent:
-            yield from self._unshown(["assignment"])
+            yield from self._objections_to(["assignment"])
 
-        first, last = assessment.observed.first, assessment.observed.last
+        first = assessment.observed.first
+        last = assessment.observed.last
         if first and last and last - first < CANARY_TIME:
-            yield from self._because("short_canary")
+            yield from self._reasons_for("short_canary")
 
         suspects = [
             f"{plain(metric.name)} ({change(assessment.row(metric))})"
@@ -234,27 +245,27 @@ class _Case:
             if looks_worse(compare(assessment.trial.metrics[metric.name].overall, metric, Standard(LIKELY)), metric)
         ]
         if suspects:
-            yield from self._because("suspect", changes=shortlist(suspects))
+            yield from self._reasons_for("suspect", changes=shortlist(suspects))
 
     def _after_halt(self, halt: Halt, reasons: Sequence[ReasonRow] = ()) -> Advice:
         """Return what to do with a candidate that has neither won nor shown harm, and gains no units."""
         if halt.may_resume:
-            return Advice(self.stage.halted, [*self._because("interrupted", halt=halt.reason), *reasons])
+            return Advice(self.stage.halted, [*self._reasons_for("interrupted", halt=halt.reason), *reasons])
         return Advice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
 
     def _too_few(self, minimum: int) -> Iterator[ReasonRow]:
         units = self.assessment.observed.units[self.assessment.names.candidate]
         if units < minimum:
             unit = unit_name(self.assessment.contract.assignment_unit)
-            yield from self._because("few_units", units=units, minimum=minimum, unit=unit)
+            yield from self._reasons_for("few_units", units=units, minimum=minimum, unit=unit)
 
-    def _unshown(self, names: Sequence[ProofName]) -> list[ReasonRow]:
+    def _objections_to(self, names: Sequence[ProofName]) -> list[ReasonRow]:
         proofs = (proof for proof in self.proofs if proof.name in names)
         return reasons_of(self.assessment, (objection for proof in proofs for objection in proof.objections))
 
-    def _because(self, cause: str, **figures: object) -> list[ReasonRow]:
+    def _reasons_for(self, cause: str, **figures: object) -> list[ReasonRow]:
         return reasons_of(self.assessment, [Objection(cause, self.assessment.names._asdict() | figures)])
 
-    def _by_verdicts(self, metrics: Iterable[Metric | Ratio]) -> list[ReasonRow]:
+    def _verdict_reasons(self, metrics: Iterable[Metric | Ratio]) -> list[ReasonRow]:
         name = self.assessment.names.candidate
         return [ReasonRow(name, self.assessment.verdict(metric), metric.name) for metric in metrics]

@@ -1,4 +1,4 @@
-"""The rows, times and names of a readout as people read them, the same on the terminal and on the page."""
+"""Formats the rows, times and names of a readout, the same on the terminal and on the page."""
 
 import math
 from collections.abc import Callable, Iterable, Sequence
@@ -9,9 +9,9 @@ from urllib.parse import quote
 from contracts.figures import amount, in_unit
 from readout.result import EffectRow
 
-_NEGLIGIBLE: Final = 1e-3  # percent
-_MOST: Final = 3  # names in a sentence
-_FAR: Final = timedelta(days=180)
+_NEGLIGIBLE_PERCENT: Final = 1e-3
+_MAX_NAMES_IN_SENTENCE: Final = 3
+_MAX_TIME_WITHOUT_YEAR: Final = timedelta(days=180)
 
 
 def plain(name: str) -> str:
@@ -25,7 +25,7 @@ def label(name: str, quantile: float | None = None) -> str:
 
 
 def capital(text: str) -> str:
-    """Return the text as a sentence begins."""
+    """Return the text with its first letter in upper case."""
     return text[:1].upper() + text[1:]
 
 
@@ -47,33 +47,33 @@ def with_unit(number: str, row: EffectRow) -> str:
 
 def change(row: EffectRow) -> str:
     """Return an effect: in points for proportions, in percent of control, or in the metric's unit if control is 0."""
-    (value, *_), written, unit = _as_read(row)
-    return "–" if value is None else written(value) + unit
+    (value, *_), formatter, unit = _choose_display(row)
+    return "–" if value is None else formatter(value) + unit
 
 
 def interval(row: EffectRow) -> str:
     """Return the interval of an effect, in the unit of `change`."""
-    (_, low, high), written, _ = _as_read(row)
-    return "" if low is None or high is None else f"{written(low)} to {written(high)}"
+    (_, low, high), formatter, _ = _choose_display(row)
+    return "" if low is None or high is None else f"{formatter(low)} to {formatter(high)}"
 
 
-def _as_read(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], str], str]:
-    """Return an effect and the ends of its interval as people read them, how to write these, and the unit."""
+def _choose_display(row: EffectRow) -> tuple[Sequence[float | None], Callable[[float], str], str]:
+    """Return the effect and its confidence limits as they are displayed, a formatter for them, and their unit."""
     absolute = row.effect, row.low, row.high
     if row.kind == "proportion":
-        return absolute, _in_percent(absolute, digits=1), " points"
+        return absolute, _percent_formatter(absolute, digits=1), " points"
     if row.relative is not None:
         relative = row.relative, row.relative_low, row.relative_high
-        return relative, _in_percent(relative, digits=0), "%"
+        return relative, _percent_formatter(relative, digits=0), "%"
     return absolute, lambda value: _sign(value) + measured(abs(value), row), ""
 
 
-def _in_percent(figures: Sequence[float | None], digits: int) -> Callable[[float], str]:
-    """Return how to write these shares. Those of a large test get more digits, so that no shown change reads as 0."""
+def _percent_formatter(figures: Sequence[float | None], digits: int) -> Callable[[float], str]:
+    """Return a formatter for these shares. Small shares get more digits, so that no significant change reads as 0."""
     largest = 100 * max(abs(figure or 0) for figure in figures)
-    if largest > _NEGLIGIBLE:
+    if largest > _NEGLIGIBLE_PERCENT:
         digits = max(digits, math.ceil(math.log10(2 / largest)))
-    return lambda value: _signed(value * 100, digits)
+    return lambda value: _format_signed(value * 100, digits)
 
 
 def day(time: datetime | date | None) -> str:
@@ -83,7 +83,7 @@ def day(time: datetime | date | None) -> str:
 
 def ahead(time: datetime, now: datetime) -> str:
     """Return a day to come, with its year if it is far away."""
-    return f"{day(time)} {time.year}" if time - now > _FAR else day(time)
+    return f"{day(time)} {time.year}" if time - now > _MAX_TIME_WITHOUT_YEAR else day(time)
 
 
 def moment(time: datetime) -> str:
@@ -102,13 +102,17 @@ def rounded(value: float) -> float:
 
 
 def finite(value: float | None) -> float | None:
-    """Return a rounded number; None in place of one that JSON does not have."""
+    """Return a rounded number; None for NaN and infinity, which JSON cannot represent."""
     return rounded(value) if value is not None and math.isfinite(value) else None
 
 
 def shortlist(names: Sequence[str]) -> str:
-    """Return names as in a sentence, of a long list the first ones; nothing without any."""
-    shown = names if len(names) <= _MOST + 1 else [*names[:_MOST], f"{len(names) - _MOST} more"]
+    """Join names for a sentence, and shorten a long list: a, b, c and 2 more. Without names, the text is empty."""
+    shown = (
+        names
+        if len(names) <= _MAX_NAMES_IN_SENTENCE + 1
+        else [*names[:_MAX_NAMES_IN_SENTENCE], f"{len(names) - _MAX_NAMES_IN_SENTENCE} more"]
+    )
     return listed(shown) if shown else ""
 
 
@@ -123,7 +127,7 @@ def listed(names: Iterable[str]) -> str:
     return f"{', '.join(rest)} and {last}" if rest else last
 
 
-def _signed(value: float, digits: int) -> str:
+def _format_signed(value: float, digits: int) -> str:
     text = f"{abs(value):,.{digits}f}"
     return text if float(text.replace(",", "")) == 0 else _sign(value) + text
 

@@ -44,11 +44,13 @@ def awaits_values(assessment: Assessment) -> bool:
         return False
 
     for metric in assessment.deciding:
-        seen = assessment.trial.metrics[metric.name]
-        coverage = seen.coverage
+        stats = assessment.trial.metrics[metric.name]
+        coverage = stats.coverage
         overdue = assessment.observed.as_of - last - timedelta(microseconds=metric.window_us)
-        may_last = assessment.runs_until is not None and assessment.has_minimum_days(seen.days + seen.unread_days)
-        is_behind = coverage.has_tail or may_last
+        may_reach_minimum_days = assessment.runs_until is not None and assessment.has_minimum_days(
+            stats.days + stats.unread_days
+        )
+        is_behind = coverage.has_tail or may_reach_minimum_days
         if (coverage.pending_units and overdue < SOURCE_DELAY) or (is_behind and overdue < REPAIR_TIME):
             return True
     return False

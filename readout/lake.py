@@ -1,4 +1,4 @@
-"""Reads from the lake what a readout is computed from. `unit_metrics.population` selects the units."""
+"""Reads the statistics of a readout from the lake. `unit_metrics.population` selects the units."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -47,7 +47,7 @@ from unit_metrics.warehouse.views import add_tables
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What a readout needs of the lake besides its tables."""
+    """The lake's data that a readout needs besides the tables."""
 
     signals: Sequence[Signal] = ()
     """Oldest first."""
@@ -78,7 +78,7 @@ def observe(  # noqa: PLR0913 - options
         return observed
 
 
-def observe_on(  # noqa: PLR0913 - those of `observe`
+def observe_on(  # noqa: PLR0913 - the options of `observe`
     connection: duckdb.DuckDBPyConnection,
     lake: str | Path,
     flag_key: str,
@@ -101,7 +101,7 @@ def observe_on(  # noqa: PLR0913 - those of `observe`
 
 
 def observe_again(lake: str | Path, saved: Checkpoints) -> Observed:
-    """Return what version 0.0.2 observed when it saved a readout: the facts of then, under the flag file of then."""
+    """Recompute a readout that version 0.0.2 saved, from the facts and the flag file that it used."""
 
     def read(connection: duckdb.DuckDBPyConnection) -> Observed:
         configure_for_entries(connection)
@@ -135,7 +135,8 @@ def _observe(
     now: datetime,
     progress: Progress = no_progress,
 ) -> Observed:
-    contract, now_us = history.contract, to_microseconds(now)
+    contract = history.contract
+    now_us = to_microseconds(now)
     observed = Observed(
         flag_key=contract.flag_key,
         epoch=history.epoch,
@@ -178,16 +179,20 @@ def _observe(
     # Traffic may go on without new units, once all accounts have entered.
     last_call = min(int(history.traffic.last.max()) + 1, history.during([observed.phase])[-1].until)
     enrolment = Span(entered.since, max(entered.until, last_call))
+
+    per_day = {name: units_per_day(group, enrolment) for name, group in groups.items()}
+    trials = {name: TrialReader(population, name, final_at).read() for name in population.candidates}
+    marks = {
+        mark: {name: int(np.count_nonzero(group[mark])) for name, group in groups.items()}
+        for mark in ("answered", *INCIDENTS.values())
+    }
     observed = replace(
         observed,
-        per_day={name: units_per_day(group, enrolment) for name, group in groups.items()},
+        per_day=per_day,
         first=to_datetime(entered.since),
         last=to_datetime(entered.until - 1),
-        trials={name: TrialReader(population, name, final_at).read() for name in population.candidates},
-        marks={
-            mark: {name: int(np.count_nonzero(group[mark])) for name, group in groups.items()}
-            for mark in ("answered", *INCIDENTS.values())
-        },
+        trials=trials,
+        marks=marks,
         chosen_later=find_chosen_later(history, entered.since),
         planned_end=to_datetime(planned_end) if planned_end else None,
         sql=analyst_query(history, final_at),
@@ -205,7 +210,7 @@ def _observe(
 
 
 def _traces(population: Population, observed: Observed) -> Iterator[TraceRow]:
-    """Yield traces for the metrics that are worse. Others get none, since each takes another pass over the lake."""
+    """Yield traces only for the metrics that are worse, because each metric takes another pass over the lake."""
     contract = population.history.contract
     for metric, assessment in product(ordered(contract), assess(contract, observed, population.control)):
         if assessment.verdict(metric) == "worse":
@@ -226,11 +231,11 @@ def _count_units(connection: duckdb.DuckDBPyConnection, history: History) -> dic
 def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> Iterator[str]:
     if sum(map(len, groups.values())) < MANY:
         return
-    absent = [
-        name
-        for name in population.attributes
-        if not any(group.attribute(name).where(lambda value: value is not None).any() for group in groups.values())
-    ]
+
+    def is_present(attribute: str) -> bool:
+        return any(group.attribute(attribute).where(lambda value: value is not None).any() for group in groups.values())
+
+    absent = [name for name in population.attributes if not is_present(name)]
     if absent:
         yield f"No first exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
 
@@ -260,7 +265,7 @@ def _signals(history: History, context: Context, now: int) -> Iterator[SignalSee
 
 
 def _subject(rule: RollbackRule | None) -> str | None:
-    """Return the name of what a rule watches."""
+    """Return the name of the metric or rate that a rule watches."""
     match rule:
         case FallbackRule():
             return FALLBACK_RATE

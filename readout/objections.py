@@ -11,7 +11,7 @@ from readout.result import Rule
 
 
 class Wording(NamedTuple):
-    """What a cause means. Both texts are templates of its figures; `_STYLES` has the formats."""
+    """The reason code and texts of a cause. Both texts are format strings; `_STYLES` defines their format specs."""
 
     rule: Rule
     sentence: str
@@ -303,7 +303,7 @@ class Objection:
     figures: Mapping[str, Any] = field(default_factory=dict)
     metrics: Sequence[str] = ()
     breaks: bool = False
-    """Whether waiting cannot help."""
+    """Whether the objection breaks its proof, so that waiting for more data cannot help."""
 
     @property
     def rule(self) -> Rule:
@@ -313,10 +313,10 @@ class Objection:
         """Return the sentence and its remedy."""
         _, sentence, remedy = CAUSES[self.cause]
         names = shortlist([*map(plain, self.metrics)])
-        return _Styled().format(f"{sentence} {remedy}".rstrip(), metrics=names, **self.figures)
+        return _StyledFormatter().format(f"{sentence} {remedy}".rstrip(), metrics=names, **self.figures)
 
 
-class _Styled(Formatter):
+class _StyledFormatter(Formatter):
     def format_field(self, value: object, format_spec: str) -> str:
         style = _STYLES.get(format_spec)
         return style(value) if style else format(value, format_spec)

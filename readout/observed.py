@@ -1,4 +1,7 @@
-"""What was observed in a release: all that a readout is computed from, as small statistics without any unit."""
+"""The input of a readout: summary statistics of a release, without rows of individual units.
+
+`evidence readout --save` stores these classes as JSON, so their field names must not change.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,11 +26,11 @@ INCIDENTS: Final = {
     "crossover": "crossover",
     "variation_mismatch": "variation_mismatch",
 }
-"""What may go wrong after the assignment: the check of a readout, and the column of entries that it is about."""
+"""The incidents that can follow an assignment: the name of each check, and its column in the entries."""
 
 FALLBACK_RATE: Final = "the fallback rate"
 FAILURE_RATE: Final = "the failure rate"
-"""The names of two rates, where a metric's name could stand."""
+"""The names of the two built-in rates. They appear in place of a metric's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +42,7 @@ class Sample:
     units: int
     """Units that could have a value."""
     read: int
-    """Units among them for which any row came. Others have no value, or the one that the metric gives to absence."""
+    """How many of these units have any row. The other units have no value, or the metric's `missing` value."""
     known: float
     """The weighted share of the units that have a value."""
     ladder: Sequence[float] = ()
@@ -52,22 +55,22 @@ class Sample:
     failed: float = 0.0
     """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
     unserved: float = 0.0
-    """The part of it that had no other call."""
+    """The part of `failed` whose units had no answered call."""
     lacking: float = 0.0
     """The share of a unit's events that lack the metric's field, on average."""
     lacking_failed: float = 0.0
-    """The part of it that the unit's failed and cancelled calls may account for."""
+    """The part of `lacking` that the unit's failed and cancelled calls may explain."""
     further: float = 0.0
     """The share of a unit's answered calls that came after its first, on average over the units with any row."""
     unreported: float = 0.0
     surplus: float = 0.0
-    """The shares by which these units have fewer events than answered calls, and more."""
+    """The shares by which units have fewer events than answered calls (`unreported`), or more (`surplus`)."""
     identified: tuple[int, int] = (0, 0)
-    """For a metric on another unit, such as customers: how many assigned units name one at entry, and of how many."""
+    """For a metric per customer: the assigned units that name a customer at entry, and all assigned units."""
     parts: Sequence["Sample"] = ()
     """The numerator and the denominator of a ratio, per unit."""
     independent: float = 0.0
-    """For a quantile of calls: how many independent values they are worth."""
+    """For a quantile of calls: the effective sample size, given that a unit's calls are correlated."""
 
 
 NOTHING: Final = Sample(None, 0, 0, 0.0)
@@ -101,11 +104,11 @@ class Dominant:
     value: str
     share: float
     whole: Literal["units", "calls", "total"]
-    """Of what it has that share, in the variation in which it has most."""
+    """The total that `share` refers to, in the variation where the share is largest."""
     others: Pair
-    """The metric without it."""
+    """The metric without this unit."""
     more: int = 0
-    """How many further dominant units or values are left out with it, and count for its share."""
+    """How many further influential units are left out together with this unit, and are included in `share`."""
 
     def __str__(self) -> str:
         return f"the {self.attribute or 'unit'} {self.value!r}" + (f" and {self.more} more" if self.more else "")
@@ -124,16 +127,16 @@ class Coverage:
     """For which units a metric's source delivered rows that join."""
 
     gaps: Sequence[tuple[datetime, datetime]] = ()
-    """The entry times for which it did not."""
+    """The ranges of entry times for which the source delivered no such rows."""
     uncovered_units: int = 0
     has_tail: bool = False
     """Whether the last gap reaches to the newest unit."""
     lacks_field: bool = False
-    """Whether its events still come, but without the field."""
+    """Whether the source's events still come, but without the metric's field."""
     problem: str | None = None
-    """Why it gives no usable value at all."""
+    """Why the source gives no usable value at all."""
     stray_id: str | None = None
-    """The ID in one of many rows that came during the last gap, and belong to none of its units."""
+    """An example ID, if many rows came during the last gap that belong to none of the gap's units."""
     pending_units: int = 0
     """Units whose window has not ended."""
     stop: Stop | None = None
@@ -147,26 +150,26 @@ class MetricSeen:
     declared: Pair | None = None
     """Without the periods whose split is not as declared; None if there are none."""
     final: Pair | None = None
-    """Of the units that entered by the planned end, once its final analysis is due."""
+    """The samples of the units that entered by the planned end, once the final analysis is due."""
     contrast: float = 1.0
     """The share of the candidate's calls that ran its route, minus that share among control's."""
     coverage: Coverage = Coverage()
     days: float = 0.0
-    """Days of entry for which it has values."""
+    """The days of entry for which the metric has values."""
     unread_days: float = 0.0
     """Further days up to the end of the test, of which workers have not read all events yet."""
     entered: int = 0
     arrivals: float | None = None
-    """For a metric on another unit, such as customers: how many have entered, and new ones per assigned unit lately."""
+    """For a metric per customer: how many customers have `entered`, and the recent `arrivals` per assigned unit."""
     trend: Sequence[Point] = ()
     segments: Sequence[Segment] = ()
     recent: Mapping[str, Pair] = field(default_factory=dict)
     """All traffic of the last days, by the name of the scope."""
     recent_segments: Sequence[Segment] = ()
-    """Of the scope `RECENT_SEGMENTS`."""
+    """The segments in the scope `RECENT_SEGMENTS`."""
     dominants: Sequence[Dominant] = ()
     alongside: Mapping[str, Pair] = field(default_factory=dict)
-    """By other candidate: of the units that entered while that one was compared with control too."""
+    """For each other candidate: the samples of the units that entered while both candidates were being tested."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,24 +180,24 @@ class Imbalance:
     value: str | None
     pair: Pair
     p_value: float
-    """Of the sequential test that no listed attribute differs."""
+    """The p-value of the sequential test that no listed attribute differs."""
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """What was seen to run of that in which a candidate differs from control."""
+    """What the exposures show about the parts in which a candidate's route differs from control's route."""
 
     is_named: bool = True
     """Whether the flag file names any difference that exposures could show."""
     unchecked: Sequence[str] = ()
-    """The differing parts of its route that no exposure states."""
+    """The differing parts of the route that no exposure reports."""
     new_models: Mapping[str, float] = field(default_factory=dict)
-    """The models that only the candidate lists, each with the share of its answers in which it ran."""
+    """For each model that only the candidate lists: the share of the candidate's answers in which the model ran."""
 
 
 @dataclass(frozen=True, slots=True)
 class Calls:
-    """What became of the requests of a candidate and of control."""
+    """The failures, fallbacks and routes of the requests of a candidate and of control."""
 
     unanswered: MetricSeen = MetricSeen(Both(NOTHING, NOTHING))
     """The share of a unit's requests that failed or were cancelled. Each unit counts once, however many it has."""
@@ -204,14 +207,14 @@ class Calls:
     control_route: float = 0.0
     """The shares of the candidate's calls that ran its own route, and control's."""
     own_route_lately: float = 1.0
-    """The first of these in the last day."""
+    """Like `own_route`, for the last day."""
     latest_unanswered: Pair = Both(NOTHING, NOTHING)  # noqa: RUF009 - immutable
     latest_fallbacks: Sample = NOTHING
     """Both are shares of the calls in the candidate's last day of traffic, in which control may have had none."""
     is_running: Both[bool] = Both(control=True, candidate=True)  # noqa: RUF009 - immutable
-    """Whether each still gets traffic."""
+    """Whether each variation still gets traffic."""
     quiet_days: Both[int] = Both(0, 0)  # noqa: RUF009 - immutable
-    """For how many whole days nothing has run the route of each, as far as workers have read."""
+    """For how many whole days no call has run each variation's route, as far as workers have read."""
     unreported: float = 0.0
     """The share of the candidate's calls that do not say what ran."""
     retried: Both[float] = Both(0.0, 0.0)  # noqa: RUF009 - immutable
@@ -224,7 +227,7 @@ class Trial:
     """One candidate against control."""
 
     units: Both[int]
-    """Those that entered periods with weight."""
+    """The units that entered in periods with a weight above 0."""
     metrics: Mapping[str, MetricSeen]
     periods: Sequence[PeriodRow] = ()
     clean: Pair = Both(NOTHING, NOTHING)  # noqa: RUF009 - immutable
@@ -269,9 +272,9 @@ class Losses:
     unrelayed: int = 0
     """Records that the relay lost, or of which it could not read a metric's value."""
     unrelayed_exposures: int = 0
-    """How many of those may be exposures."""
+    """How many of the `unrelayed` records may be exposures."""
     unrelayed_readings: Mapping[str, int] = field(default_factory=dict)
-    """By metric: how many of those it may lack."""
+    """For each metric: how many of the `unrelayed` records may be its readings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,7 +285,7 @@ class EarlyTraffic:
     exposures: int
     last: datetime
     is_recent: bool
-    """Whether the last one is from the flag's last day of traffic."""
+    """Whether the last exposure is from the flag's last day of traffic."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -295,12 +298,12 @@ class Observed:
     contract: str
     """The text of the flag file."""
     routes: Mapping[str, Route] = field(default_factory=dict)
-    """What the variations ran, which the flag file no longer says after a cleanup."""
+    """The routes that were tested. After a cleanup, the flag file no longer has them."""
     phase: Phase = "ab"
     units: Mapping[str, int] = field(default_factory=dict)
-    """Those that entered the phase, by variation; control is first."""
+    """How many units entered the phase, by variation; control is first."""
     per_day: Mapping[str, float] = field(default_factory=dict)
-    """How many of them have come per day lately."""
+    """How many units have recently entered per day, by variation."""
     first: datetime | None = None
     last: datetime | None = None
     """When the first and the last unit entered."""
@@ -326,7 +329,7 @@ class Observed:
     deleted: Sequence[str] = ()
     """What the readout lacks because rows were deleted when they were too old, in sentences."""
     imported: ImportFindings | None = None
-    """What the import left open, if the test was read from files. It gains no units then."""
+    """The open questions of the import, if the test was read from files. An imported test gains no units."""
     traces: Sequence[TraceRow] = ()
     """Examples for the metrics that are worse."""
     gates: Sequence[GateResult] = ()

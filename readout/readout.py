@@ -6,6 +6,7 @@ question of the current state.
 
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from itertools import chain
 
 import msgspec
 
@@ -43,8 +44,7 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
     """Return the part of a readout that compares nothing."""
     now = to_microseconds(observed.as_of)
     state = contract.state_at(now) if contract.states else "ab"
-    experiment = contract.experiment
-    action = experiment.rollback_action if experiment else None
+    signals = [msgspec.convert({**asdict(signal), "recent": signal.holds}, SignalRow) for signal in observed.signals]
     is_held = any(signal.holds and signal.severity == "severe" for signal in observed.signals)
     return Readout(
         flag_key=observed.flag_key,
@@ -53,15 +53,10 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
         as_of=to_second(observed.as_of),
         units=observed.units,
         unit=contract.assignment_unit,
-        signals=[msgspec.convert({**asdict(each), "recent": each.holds}, SignalRow) for each in observed.signals],
+        signals=signals,
         ladder=_ladder(contract, now),
-        decision=Decision(
-            owner=contract.owner,
-            date=experiment.decision_date if experiment else None,
-            stop=action.immediate if action else None,
-            scoped=action.scoped if action else None,
-        ),
-        missing=_missing(contract, observed, state),
+        decision=_decision_details(contract),
+        missing=_why_no_comparison(contract, observed, state),
         proposal="pause" if is_held else None,
         proposals={},
         state=state,
@@ -74,6 +69,15 @@ def _outline(contract: Contract, observed: Observed) -> Readout:
         experiments=observed.experiments,
         imported=observed.imported,
     )
+
+
+def _decision_details(contract: Contract) -> Decision:
+    experiment = contract.experiment
+    date = experiment.decision_date if experiment else None
+    action = experiment.rollback_action if experiment else None
+    if action is None:
+        return Decision(contract.owner, date, stop=None)
+    return Decision(contract.owner, date, stop=action.immediate, scoped=action.scoped)
 
 
 def _before_traffic(outline: Readout, first: FirstStep) -> Readout:
@@ -92,56 +96,63 @@ def _before_traffic(outline: Readout, first: FirstStep) -> Readout:
 
 
 def _with_comparisons(outline: Readout, assessments: Sequence[Assessment]) -> FullReadout:
-    contract, observed = assessments[0].contract, assessments[0].observed
+    contract = assessments[0].contract
+    observed = assessments[0].observed
     metrics = ordered(contract)
-    proofs = {each.names.candidate: prove(each) for each in assessments}
-    advice = {each.names.candidate: advise(each, proofs[each.names.candidate]) for each in assessments}
+
+    proofs = {}
+    advice = {}
+    notes: list[str] = []
+    for assessment in assessments:
+        name = assessment.names.candidate
+        proofs[name] = prove(assessment)
+        advice[name] = advise(assessment, proofs[name])
+        notes += [*describe_gaps(assessment), *describe_responses(assessment), *describe_dominants(assessment)]
     advice = choose_winner(assessments, advice)
-    objections = [objection for own in proofs.values() for proof in own for objection in proof.objections]
 
-    # A candidate that was dropped keeps its result, but the headline is about those that still run.
-    running = [each for each in assessments if each.trial.calls.is_running.candidate] or assessments
-    next_step = most_urgent(advice[each.names.candidate].step for each in running)
+    # A dropped candidate keeps its result, but the headline is about the candidates that still run.
+    running = [assessment for assessment in assessments if assessment.trial.calls.is_running.candidate] or assessments
+    next_steps = {name: advice[name].step for name in advice}
+    next_step = most_urgent(next_steps[assessment.names.candidate] for assessment in running)
+    deficits = [assessment.needed for assessment in running if assessment.needed]
+    end_dates = [assessment.runs_until for assessment in running if assessment.runs_until]
 
-    is_split = not any(objection.rule == "split" and objection.breaks for objection in objections)
-    checks = [*check_rows(observed, is_split_as_declared=is_split)]
-    notes = [
-        note
-        for each in assessments
-        for note in (*describe_gaps(each), *describe_responses(each), *describe_dominants(each))
-    ]
-    steps = {
-        "notes": [*outline.notes, *dict.fromkeys(notes)],
-        "next_step": next_step,
-        "next_steps": {name: each.step for name, each in advice.items()},
-        "proposal": PROPOSALS.get(next_step),
-        "proposals": {name: PROPOSALS.get(each.step) for name, each in advice.items()},
-    }
+    objections = [objection for proof in chain(*proofs.values()) for objection in proof.objections]
+    has_ratio_mismatch = any(objection.rule == "split" and objection.breaks for objection in objections)
+    checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
+    trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
+
+    outline = msgspec.structs.replace(
+        outline,
+        notes=[*outline.notes, *dict.fromkeys(notes)],
+        next_step=next_step,
+        next_steps=next_steps,
+        proposal=PROPOSALS.get(next_step),
+        proposals={name: PROPOSALS.get(step) for name, step in next_steps.items()},
+    )
     return FullReadout(
-        **msgspec.structs.asdict(outline) | steps,
-        reasons=[reason for each in advice.values() for reason in each.reasons],
+        **msgspec.structs.asdict(outline),
+        reasons=[reason for name in advice for reason in advice[name].reasons],
         from_=to_second(observed.first or observed.as_of),
         until=to_second(observed.last or observed.as_of),
         control=assessments[0].names.control,
         grade=graded([check.name for check in checks if not check.ok]),
-        needed=min(filter(None, (each.needed for each in running)), key=lambda lack: lack.units, default=None),
-        runs_until=max(filter(None, (each.runs_until for each in running)), default=None),
-        metrics=[each.row(metric) for metric in metrics for each in assessments],
-        trend=[
-            trend for same_metric in zip(*(each.trends() for each in assessments), strict=True) for trend in same_metric
-        ],
-        segments=[row for each in assessments for row in each.segment_rows(metrics[0])],
+        needed=min(deficits, key=lambda deficit: deficit.units, default=None),
+        runs_until=max(end_dates, default=None),
+        metrics=[assessment.row(metric) for metric in metrics for assessment in assessments],
+        trend=[*chain(*trends_by_metric)],
+        segments=[row for assessment in assessments for row in assessment.segment_rows(metrics[0])],
         checks=checks,
-        clean=[each.clean_row(metrics[0]) for each in assessments],
+        clean=[assessment.clean_row(metrics[0]) for assessment in assessments],
         routes=_routes(contract, [*observed.units]),
         contract_version=contract.version,
         tuned_to=tuned_to(contract),
         sql=observed.sql,
         deleted=observed.deleted,
         compared_state=observed.phase,
-        proofs=[ProofRow(proof.name, name, proof.status, proof.text) for name, own in proofs.items() for proof in own],
+        proofs=[ProofRow(proof.name, name, proof.status, proof.text) for name in proofs for proof in proofs[name]],
         harms=[*filter(None, map(harm_row, objections))],
-        periods=[period for each in assessments for period in each.trial.periods],
+        periods=[period for assessment in assessments for period in assessment.trial.periods],
         traces=observed.traces,
     )
 
@@ -154,7 +165,7 @@ def _ladder(contract: Contract, now: int) -> list[Step]:
     ]
 
 
-def _missing(contract: Contract, observed: Observed, state: State | None) -> str | None:
+def _why_no_comparison(contract: Contract, observed: Observed, state: State | None) -> str | None:
     """Say what is missing for a comparison, in one sentence; None if nothing is."""
     if not contract.all_metrics:
         return "The flag file has no metrics; add an experiment with some."
@@ -182,7 +193,7 @@ def _why_no_units(contract: Contract, observed: Observed, state: State | None) -
 
 
 def _routes(contract: Contract, names: Sequence[str]) -> Routes:
-    """Return what each variation runs; a test of more than the model is a test of the route."""
+    """Return each variation's route. The kind of test is `model` if only the model differs, and otherwise `route`."""
     routes = {name: contract.variations[name] for name in names}
     parts = dict.fromkeys([*DIMENSIONS, *(part for route in routes.values() for part in route.parts)])
     differing = [part for part in parts if len({route.parts.get(part) for route in routes.values()}) > 1]

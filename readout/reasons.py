@@ -10,19 +10,21 @@ def reasons(readout: FullReadout) -> list[str]:
     """Return the sentences for all variations that the next step is about."""
     sentences = of_test(readout)
     for name, step in readout.next_steps.items():
-        if step == readout.next_step and (own := of_variation(readout, name)):
-            sentences += [f"{name}: {own[0]}", *own[1:]] if len(readout.next_steps) > 1 else own
+        if step == readout.next_step and (specific := of_variation(readout, name)):
+            sentences += [f"{name}: {specific[0]}", *specific[1:]] if len(readout.next_steps) > 1 else specific
     return sentences
 
 
 def of_test(readout: FullReadout) -> list[str]:
-    """Return the sentences that hold for each of several variations."""
+    """Return the sentences that apply to all candidates; none if there is only one candidate."""
     first, *others = (_texts(readout, name) for name in readout.next_steps)
-    return [text for text in first if all(text in theirs for theirs in others)] if others else []
+    if not others:
+        return []
+    return [text for text in first if all(text in texts for texts in others)]
 
 
 def of_variation(readout: FullReadout, name: str) -> list[str]:
-    """Return the other sentences about one variation: what objects to it, and what its metrics show."""
+    """Return the sentences that are specific to one variation: its objections, and what its metrics show."""
     shared = of_test(readout)
     texts = [text for text in _texts(readout, name) if text not in shared]
     rules = {reason.rule for reason in readout.reasons if reason.variation == name}
@@ -32,7 +34,7 @@ def of_variation(readout: FullReadout, name: str) -> list[str]:
     if readout.compared_state != "ab" and "worse" not in rules:
         return texts
     if step == "roll_back" or "lead" in rules:
-        return [*_of_metrics(rows), *texts]
+        return [*_describe_metrics(rows), *texts]
     if step in {"continue", "resume"} and "minimum_units" in rules:
         return texts
     if step == "pause" and "worse" not in rules:
@@ -44,15 +46,15 @@ def of_variation(readout: FullReadout, name: str) -> list[str]:
             *scoped,
             "To leave it out of the test, list it in exclusions; exposures must name it in segments.",
         ]
-    return [*texts, *_of_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
+    return [*texts, *_describe_metrics(rows, has_ended=step in {"keep_control", "remove_route"})]
 
 
 def _texts(readout: FullReadout, name: str) -> list[str]:
-    return [*dict.fromkeys(each.text for each in readout.reasons if each.variation == name and each.text)]
+    return [*dict.fromkeys(reason.text for reason in readout.reasons if reason.variation == name and reason.text)]
 
 
-def _of_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> Iterator[str]:
-    """Say how the primary metric is, and what is worse or could still be."""
+def _describe_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> Iterator[str]:
+    """Describe the primary metric, and the metrics that are worse or could still be worse."""
     primary = next((row for row in rows if row.role == "primary"), None)
     better = [row for row in rows if row.verdict == "better"]
     worse = [row for row in rows if row.role != "other" and row.verdict == "worse"]
@@ -67,14 +69,14 @@ def _of_metrics(rows: Sequence[MetricRow], *, has_ended: bool = False) -> Iterat
     elif primary in better and unknown:
         yield f"Better on {_with_change(better[:1])}, but {risk}"
     elif primary is not None:
-        yield from _of_primary(primary, better, has_ended=has_ended)
+        yield from _describe_primary(primary, better, has_ended=has_ended)
         if unknown:
             yield capital(risk)
         elif better and guardrails and all(row.verdict in GOOD for row in [primary, *guardrails]):
             yield "Every guardrail metric is within its margin."
 
 
-def _of_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
+def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], *, has_ended: bool) -> Iterator[str]:
     name = plain(primary.name)
     if primary.verdict == "better":
         yield f"Better on {_with_change(better)}."

@@ -1,4 +1,4 @@
-"""Tells the values that users choose to give, such as ratings and orders, from those that a service owes."""
+"""Distinguishes optional values, such as ratings and orders, from values that a service must always report."""
 
 from dataclasses import replace
 
@@ -11,7 +11,11 @@ from unit_metrics.population.values import is_expense
 
 
 def is_chosen(metric: Metric | Ratio, rates: Both[float]) -> bool:
-    """Return whether a value is optional, given how often each variation has it. A safety check never is."""
+    """Return whether a metric's value is optional, given the share of each variation's units that have a value.
+
+    A value is optional if under 75% of control's units have it, like a rating that 8% of users give. A safety check is
+    never optional. Nor is a cost or a time that at least 90% of the candidate's units have.
+    """
     is_check = any(part.reads == "guardrail" for part in metric.parts)
     is_billed = rates.candidate >= OWED_SHARE and any(map(is_expense, metric.parts))
     return all(rates) and rates.control < EXPECTED_SHARE and not (is_check or is_billed)
@@ -23,7 +27,7 @@ def response_rates(pair: Pair) -> Both[float]:
 
 
 def among_respondents(pair: Pair, metric: Metric | Ratio) -> Pair:
-    """Return a ratio of chosen values without the units that have 0 of 0, so that it is judged as their mean is."""
+    """Drop the units with 0 of 0 from a ratio of optional values, so that it is judged like a mean of those values."""
     if not is_chosen(metric, response_rates(pair)):
         return pair
     return Both(*map(_without_silent_units, pair))

@@ -1,4 +1,7 @@
-"""What a readout says, behind terminal, page and JSON. Names are those of the JSON; fields come, none goes."""
+"""The result of a readout, which the terminal, the page and the JSON all show.
+
+The field names are those of the JSON. Fields may be added, but never renamed or removed.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime
@@ -12,7 +15,7 @@ from contracts.margins import Margin
 from sinks.imports import ImportFindings
 
 Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
-"""`as_good` is within the margin; `unfit` if variations differ in which units have a value, so that nobody can win."""
+"""`as_good` means within the margin. `unfit` means that missing values prevent a comparison, and so a win."""
 
 GOOD: Final[Sequence[Verdict]] = ("better", "as_good")
 
@@ -33,7 +36,7 @@ NextStep = Literal[
     "pause",
     "roll_back",
 ]
-"""Of several candidates, the one with the last of these gives the headline."""
+"""In ascending order of urgency. With several candidates, the most urgent step gives the headline."""
 
 GateStatus = Literal["passed", "worse", "open", "outdated"]
 """A result is `outdated` once a route, a score or a margin has changed."""
@@ -62,7 +65,7 @@ Rule = Literal[
     "threshold",
     "segment",
     "recent",
-    # what else a step waits for, or follows from
+    # Other reasons for a step, or for waiting
     "no_primary_metric",
     "minimum_units",
     "minimum_days",
@@ -74,7 +77,7 @@ Rule = Literal[
     "runner_up",
     Verdict,
 ]
-"""What a step follows from."""
+"""The reason code of a next step."""
 
 
 class SignalRow(Struct, frozen=True):
@@ -130,7 +133,7 @@ class ProofRow(Struct, frozen=True):
     variation: str
     status: ProofStatus
     text: str
-    """Its figure, or what is wrong."""
+    """The figure that supports the proof, or a description of the problem."""
 
 
 class PeriodRow(Struct, frozen=True, kw_only=True):
@@ -142,7 +145,7 @@ class PeriodRow(Struct, frozen=True, kw_only=True):
     control_units: int
     units: int
     weight: float
-    """Its share of the comparison; 0 if one of the two was switched off."""
+    """The period's share of the comparison; 0 if either variation was switched off."""
     is_declared: bool | None
     """Whether the split is as the flag file declares; null if that is unchecked."""
 
@@ -156,11 +159,11 @@ class DayRow(Struct, frozen=True):
     means: Mapping[str, Mapping[str, float]]
     """By metric and variation: the value of the units that were first exposed then."""
     incidents: Mapping[str, Mapping[str, float]] = {}
-    """The same for `the fallback rate` and `the failure rate`."""
+    """Like `means`, for `the fallback rate` and `the failure rate`."""
 
 
 class Milestone(Struct, frozen=True):
-    """An edit of the flag file, one that corrects the past, or a provider's new model version."""
+    """An edit of the flag file, an edit that corrects the past, or a provider's new model version."""
 
     at: datetime
     kind: Literal["edit", "correction", "model"]
@@ -206,15 +209,15 @@ class EffectRow(Struct, frozen=True, kw_only=True):
 
 
 class MarginRow(EffectRow, frozen=True, kw_only=True):
-    """The same with its margin and its units: a row of the readout's table."""
+    """An effect with its margin and its unit counts: a row of the readout's table."""
 
     value: float | None
     margin: str
-    """How much worse it may be, as a flag file has it."""
+    """The non-inferiority margin, as it is written in a flag file."""
     control_units: int
     """Units of control whose window of the metric has ended."""
     units: int
-    """Those of the variation."""
+    """Units of the variation whose window of the metric has ended."""
     control_known: float
     """Share of these units that have a value."""
     known: float
@@ -227,11 +230,11 @@ class MarginRow(EffectRow, frozen=True, kw_only=True):
 
 
 class MetricRow(MarginRow, frozen=True, kw_only=True):
-    """A metric of all units, with what a decision needs besides."""
+    """A metric of all units, with the further details that a decision needs."""
 
     margin_is_default: bool
     could_lose: float | None
-    """How much worse it could still be: a share of control if the margin is one, else in the metric's unit."""
+    """How much worse the metric could still be. It is relative to control or absolute, like the margin."""
     window: float
     """Seconds from a unit's first exposure until its value is known."""
     unit: str | None
@@ -239,7 +242,7 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     chosen_later: bool
     """Whether the metric was added or redefined after the first unit had come."""
     stopped_at: datetime | None
-    """Since when no unit has had a value, though all had some before."""
+    """Since when no unit has had a value, although all variations had values before."""
     ready_at: datetime | None
     """When an open metric will be known, at the present rate and if there is no difference."""
     problem: str | None
@@ -253,7 +256,7 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     is_final: bool
     """Whether these are the figures of the final analysis at the planned end of the test."""
     cause: str = "interval"
-    """Why it has its verdict: `interval`, or what overrules that, such as `shortfall`, `too_few` or `dominant`."""
+    """The cause of the verdict: `interval`, or an overruling cause such as `shortfall`, `too_few` or `dominant`."""
     units_needed: int | None = None
     """For an open metric of an imported test: the units of both variations that it would have needed."""
 
@@ -279,7 +282,7 @@ class HarmRow(Struct, frozen=True, kw_only=True):
 
 
 class TraceRow(Struct, frozen=True):
-    """A trace of one of the units with the worst values of a metric that is worse."""
+    """An example trace for a metric that is worse, from one of the units with the worst values."""
 
     metric: str
     variation: str
@@ -317,7 +320,7 @@ class CheckRow(Struct, frozen=True):
 
 
 class Needed(Struct, frozen=True):
-    """The variation that lacks units which the flag file asks for."""
+    """A variation that has fewer units than the flag file's `minimumUnits`."""
 
     variation: str
     units: int
@@ -337,7 +340,7 @@ class ScoreRow(MarginRow, frozen=True, kw_only=True):
     """A score of the offline gate; its units are the cases."""
 
     incomplete_cases: int
-    """Those with an error, or without a result of one variation."""
+    """The cases with an error, or without a result for one variation."""
     cases_needed: int | None
     """For an open score: about how many cases would settle it."""
 
@@ -346,7 +349,7 @@ class CaseRow(Struct, frozen=True):
     """A case that got worse; a value is null after an error."""
 
     name: str
-    """Of the score."""
+    """The name of the score."""
     case: str
     control_value: float | None
     value: float | None
@@ -361,7 +364,7 @@ class GateResult(Struct, frozen=True):
     status: GateStatus
     at: datetime
     routes: Mapping[str, Mapping[str, str]]
-    """Those of both variations, for which it holds."""
+    """The routes of both variations. The result holds only for these routes."""
     scores: Sequence[ScoreRow]
     worst_cases: Sequence[CaseRow] = ()
 
@@ -386,9 +389,9 @@ class Readout(Struct, frozen=True, kw_only=True):
     proposal: Proposal | None
     proposals: Mapping[str, Proposal | None]
     state: State | None
-    """The current one; `ab` for a flag without states."""
+    """The current state; `ab` for a flag without states."""
     question: str
-    """What the state asks."""
+    """The question that the readout answers in this state."""
     next_step: NextStep | None
     next_steps: Mapping[str, NextStep | None]
     notes: Sequence[str]
@@ -409,7 +412,7 @@ class FullReadout(Readout, frozen=True, kw_only=True):
     grade: Grade
     needed: Needed | None
     runs_until: datetime | None
-    """When the days end that the flag file asks for; None if they have."""
+    """When the test reaches `minimumDays`; None if it already has."""
     metrics: Sequence[MetricRow]
     trend: Sequence[Trend]
     segments: Sequence[SegmentRow]
@@ -420,7 +423,7 @@ class FullReadout(Readout, frozen=True, kw_only=True):
     tuned_to: int
     sql: str
     deleted: Sequence[str]
-    """What it lacks because rows were deleted when they were too old."""
+    """Sentences about the data that retention has deleted."""
     compared_state: State
     """The state whose units are compared."""
     proofs: Sequence[ProofRow]

@@ -11,12 +11,12 @@ from readout.verdicts import Judgement
 
 
 def effect_row(metric: Metric | Ratio, variation: str, judgement: Judgement) -> EffectRow:
-    return EffectRow(**_cells(metric, variation, judgement))
+    return EffectRow(**_effect_fields(metric, variation, judgement))
 
 
 def segment_row(metric: Metric | Ratio, variation: str, judgement: Judgement, segment: Segment) -> SegmentRow:
     return SegmentRow(
-        **_cells(metric, variation, judgement),
+        **_effect_fields(metric, variation, judgement),
         attribute=segment.attribute,
         value=segment.value,
         treatment_value=_value(segment.pair.candidate),
@@ -27,14 +27,16 @@ def metric_row(
     metric: Metric | Ratio,
     variation: str,
     judgement: Judgement,
-    seen: MetricSeen,
+    stats: MetricSeen,
     **outlook: Any,  # noqa: ANN401 - fields of the row
 ) -> MetricRow:
     """Return the row of a metric; `outlook` has the fields that depend on the test as a whole."""
-    comparison, coverage = judgement.comparison, seen.coverage
+    comparison = judgement.comparison
+    coverage = stats.coverage
     control, candidate = comparison.pair
+    has_lost_field = coverage.has_tail and coverage.lacks_field
     return MetricRow(
-        **_cells(metric, variation, judgement),
+        **_effect_fields(metric, variation, judgement),
         **outlook,
         value=_value(candidate),
         margin=str(metric.margin or comparison.margin),
@@ -46,16 +48,16 @@ def metric_row(
         known=rounded(candidate.known),
         window=metric.window_us / 1_000_000,
         unit=metric.unit,
-        stopped_at=to_second(coverage.gaps[-1][0]) if coverage.has_tail and coverage.lacks_field else None,
+        stopped_at=to_second(coverage.gaps[-1][0]) if has_lost_field else None,
         problem=coverage.problem,
-        contrast=seen.contrast,
+        contrast=stats.contrast,
         uncovered_units=coverage.uncovered_units,
         is_final=judgement.is_final,
         cause=judgement.ruling.ground,
     )
 
 
-def _cells(metric: Metric | Ratio, variation: str, judgement: Judgement) -> dict[str, Any]:
+def _effect_fields(metric: Metric | Ratio, variation: str, judgement: Judgement) -> dict[str, Any]:
     """Return the fields of `EffectRow`."""
     effect = judgement.comparison.effect
     absolute = _figures(effect.absolute if effect else None)

@@ -30,14 +30,14 @@ from readout.statistics import SPLIT_LEVEL, split_p_value
 from unit_metrics.population.cohort import Both
 
 _FORMAT: Final = 3
-"""Raised whenever earlier versions could not read the file."""
+"""Incremented whenever earlier versions could not read the file."""
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
 class Checkpoints:
-    """What files of format 1 have: which facts counted. They are read from the lake again."""
+    """A saved file of format 1. It only identifies the facts that counted, so they are read from the lake again."""
 
     flag_key: str
     epoch: int
@@ -113,7 +113,7 @@ class _Segment2:
 
 @dataclass(frozen=True, slots=True)
 class _Format2:
-    """Of version 0.1.0: one period, with the samples of all variations side by side."""
+    """A saved file of version 0.1.0: one period, with the samples of all variations side by side."""
 
     flag_key: str
     epoch: int
@@ -142,14 +142,17 @@ class _Format2:
         names = contract.allocation or [name for name in contract.variations if name in self.units]
         control = contract.control
         candidates = [name for name in names if name != control]
-        lately = min(self._days, 7)
+        recent_days = min(self._days, 7)
+
+        units = {name: self.units.get(name, 0) for name in (control, *candidates) if name}
+        per_day = {name: count / recent_days for name, count in self.lately.items() if recent_days}
         return Observed(
             flag_key=self.flag_key,
             epoch=self.epoch,
             as_of=self.as_of,
             contract=self.contract,
-            units={name: self.units.get(name, 0) for name in (control, *candidates) if name},
-            per_day={name: count / lately for name, count in self.lately.items() if lately},
+            units=units,
+            per_day=per_day,
             first=self.first,
             last=self.last,
             trials={name: self._trial(contract, Both(control, name)) for name in candidates if control},
@@ -187,7 +190,9 @@ class _Format2:
         )
         metrics = {metric.name: self._metric(metric.name, names) for metric in ordered(contract)}
         for name in [*metrics][:1]:
-            segments = [Segment(each.attribute, each.value, _pair(each.samples, names)) for each in self.segments]
+            segments = [
+                Segment(segment.attribute, segment.value, _pair(segment.samples, names)) for segment in self.segments
+            ]
             metrics[name] = replace(metrics[name], segments=segments)
         return Trial(units, metrics, [period], _pair(self.clean, names))
 

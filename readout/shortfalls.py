@@ -1,13 +1,20 @@
-"""Finds the values that one variation lacks and the other has, and how far they could move a metric.
+"""Finds data that one variation lacks and the other has, and bounds the bias that this can cause.
 
-One rule serves for a source, an event and a field: the variation that has more says what to expect of the other. That
-holds for values that a service owes. Those that users choose to give can only withhold a win.
+This is a worst-case sensitivity analysis for differential attrition. Missing values may be the bad ones, so the values
+that remain can make a broken candidate look good. The variation with more data shows how much to expect of the other.
+
+For example, all of control's units report whether they were resolved, but only 90% of the candidate's units do. Of
+those, 80% were resolved. The candidate's true rate is between 72%, if no missing unit was resolved, and 82%, if all
+were. So `down` is 0.08 and `up` is 0.02. The candidate is better only if its whole interval is more than 8 points above
+control, and worse only if it is still worse after adding 2 points.
+
+Optional values, such as ratings, differ: a change in the response rate can withhold a win, but never excuses harm.
 """
 
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from contracts.aggregates import traits
 from contracts.flags import Metric, Ratio
@@ -19,265 +26,343 @@ from unit_metrics.population.cohort import Both
 from unit_metrics.population.values import is_expense
 from unit_metrics.query.metrics import is_owed_per_request
 
-_ROUNDING: Final = 1e-9
+_ROUNDING_ERROR: Final = 1e-9
 
-Lack = Literal["events", "reports", "values", "outcomes", "fields", "calls", "amounts", "ids", "exposures", "responses"]
-"""What a variation lacks: all events, some reports of a feed, the values of some units or of some answered ones, a
-field of some events, the events of some calls, any value but 0, the attribute that names the metric's unit, the
-exposures of some units, or values that users choose to give."""
+MissingKind = Literal[
+    "events",  # all events of the metric
+    "reports",  # some results of a check that should report on every unit
+    "values",  # the values of some units
+    "outcomes",  # the values of some units whose requests were answered
+    "fields",  # the metric's field in some events
+    "calls",  # the events of some calls
+    "amounts",  # any value other than 0
+    "ids",  # the attribute that names the metric's unit, such as the customer
+    "exposures",  # the exposures of some units
+    "responses",  # optional values, such as ratings
+]
+
+
+class DataShares(NamedTuple):
+    """The share of the data that a variation has, and the share to expect, judging by the other variation."""
+
+    actual: float
+    expected: float
+
+    @property
+    def gap(self) -> float:
+        return self.expected - self.actual
+
+    @property
+    def missing(self) -> float:
+        """The share of the expected data that is missing: 0.25 for an actual 60% and an expected 80%."""
+        return 1 - self.actual / self.expected
+
+
+class _Bounds(NamedTuple):
+    """How far a variation's true value may be above and below its observed value."""
+
+    up: float
+    down: float
+
+
+_UNBOUNDED: Final = _Bounds(math.inf, math.inf)
 
 
 @dataclass(frozen=True, slots=True)
 class Shortfall:
-    """What one variation lacks, beyond chance."""
+    """Data of which one variation has significantly less than the other."""
 
-    lack: Lack
+    kind: MissingKind
     is_of_candidate: bool
-    shares: tuple[float, float]
-    """The share that has it: in the variation that lacks it, and in the other one."""
+    shares: DataShares
     up: float
     down: float
-    """By how much the true value of that variation may be above and below the observed one."""
+    """How far the true value of that variation may be above and below its observed value."""
 
     @property
     def gap(self) -> float:
-        return self.shares[1] - self.shares[0]
+        return self.shares.gap
 
     @property
     def pauses(self) -> bool:
-        """Whether it pauses the release if no good verdict survives it. Otherwise the test waits."""
-        if self.lack == "exposures":
+        """Whether the release pauses, rather than waits, if the metric has no good verdict in the worst case."""
+        if self.kind == "exposures":
             return self.gap > EXPOSURE_GAP
-        return self.is_of_candidate and self.lack != "responses"
+        return self.is_of_candidate and self.kind != "responses"
 
     def flattery(self, goal: str) -> float:
-        """Return by how much it may make the candidate look better than it is."""
-        return self.down if self.is_of_candidate == (goal == "increase") else self.up
+        """Return by how much the missing data may make the candidate look better than it is."""
+        return self.down if self._higher_favours_candidate(goal) else self.up
 
     def detraction(self, goal: str) -> float:
-        """Return by how much it may make the candidate look worse than it is."""
-        if self.lack == "responses":  # those who respond are the ones to compare
+        """Return by how much the missing data may make the candidate look worse than it is."""
+        if self.kind == "responses":  # harm among the users who respond is real harm
             return 0.0
-        return self.up if self.is_of_candidate == (goal == "increase") else self.down
+        return self.up if self._higher_favours_candidate(goal) else self.down
+
+    def _higher_favours_candidate(self, goal: str) -> bool:
+        """Return whether a higher value in the incomplete variation makes the candidate look better."""
+        return self.is_of_candidate == (goal == "increase")
 
 
 def find_shortfalls(pair: Pair, metric: Metric | Ratio, alpha: float, exposed: Both[float]) -> list[Shortfall]:
-    """Return what either variation lacks. `alpha` is the chance of finding something where both are alike.
+    """Return the data that either variation lacks.
 
-    `exposed` has the share of each one's units that have an exposure.
+    `alpha` is the false positive rate of each test. `exposed` is the share of each variation's units with an exposure.
     """
-    sides = [_Side(metric, alpha, *pair, is_candidate=False), _Side(metric, alpha, *pair[::-1], is_candidate=True)]
-    return [shortfall for side in sides for shortfall in (*side.shortfalls(), *side.of_exposures(exposed))]
+    control = _CompletenessCheck(metric, alpha, pair.control, reference=pair.candidate, is_candidate=False)
+    candidate = _CompletenessCheck(metric, alpha, pair.candidate, reference=pair.control, is_candidate=True)
+    return [
+        *control.check_metric(),
+        *control.check_exposures(DataShares(exposed.control, exposed.candidate)),
+        *candidate.check_metric(),
+        *candidate.check_exposures(DataShares(exposed.candidate, exposed.control)),
+    ]
 
 
 @dataclass(frozen=True, slots=True)
-class _Side:
-    """One variation, with the other as what to expect."""
+class _CompletenessCheck:
+    """Checks the `sample` of one variation, using the other variation's sample as the `reference`."""
 
     metric: Metric | Ratio
     alpha: float
-    own: Sample
-    other: Sample
+    sample: Sample
+    reference: Sample
     is_candidate: bool
 
-    def shortfalls(self) -> Iterator[Shortfall]:
-        yield from self._of_ids()
-        if not self.own.units or not self.other.units:
+    def check_metric(self) -> Iterator[Shortfall]:
+        yield from self._check_ids()
+        if not self.sample.units or not self.reference.units:
             return
-        yield from self._of_events() if self._counts_absence else self._of_values()
-        yield from self._of_fields()
-        yield from self._of_calls()
-        yield from self._of_amounts()
+
+        yield from self._check_events() if self._has_default_value else self._check_values()
+        yield from self._check_fields()
+        yield from self._check_calls()
+        yield from self._check_amounts()
         if isinstance(self.metric, Ratio):
-            yield from self._of_parts()
+            yield from self._check_ratio_parts()
 
-    def of_exposures(self, exposed: Both[float]) -> Iterator[Shortfall]:
-        """Yield the units that are outside the test in only this variation."""
-        own, other = exposed[::-1] if self.is_candidate else exposed
-        if other - own > EXPOSURE_GAP:
-            yield self._shortfall("exposures", (own, other), math.inf, math.inf)
-        elif (gap := other - own - self._shared_loss) > 0:
-            yield self._shortfall("exposures", (own, other), *self._reach(gap / other))
+    def check_exposures(self, exposed: DataShares) -> Iterator[Shortfall]:
+        """Look for units that are outside the test because this variation did not publish their exposures."""
+        if exposed.gap > EXPOSURE_GAP:
+            yield self._report("exposures", exposed, _UNBOUNDED)
+        elif (gap := exposed.gap - self._shared_loss) > 0:
+            yield self._report("exposures", exposed, self._bound_missing_units(gap / exposed.expected))
 
-    def _of_values(self) -> Iterator[Shortfall]:
-        """Yield the units without a value. Control's published failures explain as many of its own."""
-        own, other = self.own, self.other
-        valued = [sample.arm.count if sample.arm else 0 for sample in (own, other)]
-        units = [
-            round(count / each.known) if count else each.units for count, each in zip(valued, (own, other), strict=True)
-        ]
-        explained = 0 if self.is_candidate else max(own.failed - other.failed, 0)
+    def _check_ids(self) -> Iterator[Shortfall]:
+        """Look for assigned units that do not name the metric's unit, such as their customer."""
+        identified, units = zip(self.sample.identified, self.reference.identified, strict=True)
+        shares = DataShares(identified[0] / max(units[0], 1), identified[1] / max(units[1], 1))
+        if shares.gap > 0 and differ(identified, units, self.alpha):
+            yield self._report("ids", shares, self._bound_missing_units(shares.missing))
 
-        gap = other.known - own.known - explained - self._shared_loss
-        if gap > _ROUNDING and differ(valued, units, self.alpha):
-            shortfall = self._shortfall("values", (own.known, other.known), *self._reach(gap / other.known))
-            yield from self._unless_more_respond(shortfall)
-        elif self.is_candidate and other.known + other.unserved >= COMPLETE_SHARE:
-            # Only failures take control's values away, so they must not make other losses look usual.
-            expected = other.known + max(other.unserved - own.failed, 0)
-            gap = expected - own.known - self._shared_loss
-            if gap > _ROUNDING and differ([valued[0], round(expected * units[1])], units, self.alpha):
-                yield self._shortfall("outcomes", (own.known, expected), *self._reach(gap / expected))
+    def _check_values(self) -> Iterator[Shortfall]:
+        """Look for units without a value. Published failures excuse missing values, but only in control."""
+        values, units = _count_values_and_units(self.sample)
+        reference_values, reference_units = _count_values_and_units(self.reference)
+        unit_counts = [units, reference_units]
 
-    def _of_events(self) -> Iterator[Shortfall]:
-        """Yield what a metric lacks that takes absence for a value, so that every unit seems to have one."""
-        own, other = self.own, self.other
-        read, units = [own.read, other.read], [own.units, other.units]
-        shares = (own.read / own.units, other.read / other.units)
+        shares = DataShares(self.sample.known, self.reference.known)
+        excused = 0 if self.is_candidate else self._extra_failures
+        gap = shares.gap - excused - self._shared_loss
+        if gap > _ROUNDING_ERROR and differ([values, reference_values], unit_counts, self.alpha):
+            missing = self._report("values", shares, self._bound_missing_units(gap / shares.expected))
+            yield from self._allow_for_optional_values(missing)
+            return
 
-        if not own.read:
-            # Harm that only one variation causes is a result, and no fault of the source.
+        # If control lacks 5% of its values only because of failed calls, a candidate that never fails should lack none.
+        if self.is_candidate and self.reference.known + self.reference.unserved >= COMPLETE_SHARE:
+            avoided_failures = max(self.reference.unserved - self.sample.failed, 0)
+            shares = DataShares(self.sample.known, self.reference.known + avoided_failures)
+            expected_values = round(shares.expected * reference_units)
+            gap = shares.gap - self._shared_loss
+            if gap > _ROUNDING_ERROR and differ([values, expected_values], unit_counts, self.alpha):
+                yield self._report("outcomes", shares, self._bound_missing_units(gap / shares.expected))
+
+    def _check_events(self) -> Iterator[Shortfall]:
+        """Look for lost events of a metric with `missing`, whose default gives every unit a value anyway."""
+        with_events = [self.sample.read, self.reference.read]
+        units = [self.sample.units, self.reference.units]
+        shares = DataShares(self.sample.read / self.sample.units, self.reference.read / self.reference.units)
+
+        if not self.sample.read:
+            # Harm that only one variation causes is a result, not a fault of the source.
             is_result = self._reads_guardrail or (self.metric.goal == "decrease" and not self.is_candidate)
-            if (self._is_feed or not is_result) and uneven(read, units, self.alpha):
-                yield self._shortfall("events", shares, math.inf, math.inf)
+            expects_events = self._should_report_every_unit or not is_result
+            if expects_events and uneven(with_events, units, self.alpha):
+                yield self._report("events", shares, _UNBOUNDED)
             return
 
-        gap = shares[1] - shares[0] - max(own.failed - other.failed, 0)  # a failed call has no answer to check
-        if self._is_feed and gap > _ROUNDING and differ(read, units, self.alpha):
-            largest = 1.0 if self.metric.kind == "proportion" else self._unusual_term / shares[1]
-            yield self._shortfall("reports", shares, gap * largest, 0)
+        gap = shares.gap - self._extra_failures  # a failed call has no answer to check
+        if self._should_report_every_unit and gap > _ROUNDING_ERROR and differ(with_events, units, self.alpha):
+            worst_value = 1.0 if self.metric.kind == "proportion" else self._worst_case_total / shares.expected
+            yield self._report("reports", shares, _Bounds(up=gap * worst_value, down=0))
 
-    def _of_fields(self) -> Iterator[Shortfall]:
-        """Yield the events without the metric's field. A sum with missing terms looks like a small one."""
-        own, other = self.own, self.other
-        explained = 0 if self.is_candidate else max(own.lacking_failed - other.lacking_failed, 0)
-        shares = (1 - own.lacking + explained, 1 - other.lacking)
-        is_expected = not self._counts_absence or shares[1] >= EXPECTED_SHARE
-        read = [own.read, other.read]
-        lacking = [round((1 - share) * count) for share, count in zip(shares, read, strict=True)]
-        if is_expected and shares[0] < shares[1] and differ(lacking, read, self.alpha):
-            shortfall = self._missing_terms("fields", shares, 1 - shares[0] / shares[1])
-            is_owed = any(map(is_expense, self.metric.parts))
-            yield from [shortfall] if is_owed else self._unless_more_respond(shortfall)
+    def _check_fields(self) -> Iterator[Shortfall]:
+        """Look for events without the metric's field. A sum with missing terms looks like a small sum."""
+        excused = 0 if self.is_candidate else max(self.sample.lacking_failed - self.reference.lacking_failed, 0)
+        shares = DataShares(1 - self.sample.lacking + excused, 1 - self.reference.lacking)
+        expects_field = not self._has_default_value or shares.expected >= EXPECTED_SHARE
 
-    def _unless_more_respond(self, shortfall: Shortfall) -> Iterator[Shortfall]:
-        """Yield the shortfall, unless users choose to give the value, and more of them do in the candidate."""
-        own, other = shortfall.shares
-        rates = Both(other, own) if self.is_candidate else Both(own, other)
-        if not is_chosen(self.metric, rates):
-            yield shortfall
-        elif self.is_candidate or rates.candidate >= OWED_SHARE or self._sums_expenses:
-            yield replace(shortfall, lack="responses")
-
-    def _of_calls(self) -> Iterator[Shortfall]:
-        """Yield the further calls of units that have no event, if the other variation has one for each call."""
-        own, other = self.own, self.other
-        is_owed = all(map(is_owed_per_request, self.metric.parts)) and (self._is_feed or not self._counts_absence)
-        if not (is_owed and own.further and _has_one_per_call(other)):
+        with_events = [self.sample.read, self.reference.read]
+        without_field = [round((1 - share) * count) for share, count in zip(shares, with_events, strict=True)]
+        if not (expects_field and shares.gap > 0 and differ(without_field, with_events, self.alpha)):
             return
-        shares = (1 - own.unreported / own.further, 1 - other.unreported / other.further)
-        unreported = [round(sample.unreported * sample.read) for sample in (own, other)]
-        further = [round(sample.further * sample.read) for sample in (own, other)]
-        # A few more are missing if outcomes are slower, so that the window's end cuts them off.
-        if shares[0] < EXPECTED_SHARE * shares[1] and differ(unreported, further, self.alpha):
-            yield self._missing_terms("calls", shares, own.further * (shares[1] - shares[0]))
 
-    def _of_amounts(self) -> Iterator[Shortfall]:
-        """Yield a cost or a time that is always 0, as gateways report a model that they have no price for."""
-        own, other = self.own, self.other
+        missing = self._report("fields", shares, self._bound_missing_readings(shares.missing))
+        if any(map(is_expense, self.metric.parts)):
+            yield missing
+        else:
+            yield from self._allow_for_optional_values(missing)
+
+    def _check_calls(self) -> Iterator[Shortfall]:
+        """Look for calls without an event after a unit's first call, if the reference has an event for each call."""
+        is_per_request = all(map(is_owed_per_request, self.metric.parts))
+        expects_events = self._should_report_every_unit or not self._has_default_value
+        if not (is_per_request and expects_events and self.sample.further and _has_event_per_call(self.reference)):
+            return
+
+        samples = (self.sample, self.reference)
+        shares = DataShares(*(1 - sample.unreported / sample.further for sample in samples))
+        unreported = [round(sample.unreported * sample.read) for sample in samples]
+        later_calls = [round(sample.further * sample.read) for sample in samples]
+
+        # A small gap is tolerated: if outcomes are slower, the end of the window cuts off a few more of them.
+        if shares.actual < EXPECTED_SHARE * shares.expected and differ(unreported, later_calls, self.alpha):
+            yield self._report("calls", shares, self._bound_missing_readings(self.sample.further * shares.gap))
+
+    def _check_amounts(self) -> Iterator[Shortfall]:
+        """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
         is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
-        is_expected = other.read >= MANY and 1 - other.cleared / other.read >= COMPLETE_SHARE
-        flatters = self.is_candidate and self.metric.goal == "decrease" and not self._counts_absence
-        if is_amount and is_expected and flatters and own.cleared == own.read >= MANY:
-            yield self._shortfall("amounts", (0, 1), math.inf, math.inf)
+        zero_looks_good = self.is_candidate and self.metric.goal == "decrease" and not self._has_default_value
+        if not (is_amount and zero_looks_good) or min(self.sample.read, self.reference.read) < MANY:
+            return
 
-    def _of_ids(self) -> Iterator[Shortfall]:
-        """Yield the assigned units that do not name their customer, or whatever the metric's unit is."""
-        identified, units = zip(self.own.identified, self.other.identified, strict=True)
-        shares = (identified[0] / max(units[0], 1), identified[1] / max(units[1], 1))
-        if shares[0] < shares[1] and differ(identified, units, self.alpha):
-            yield self._shortfall("ids", shares, *self._reach(1 - shares[0] / shares[1]))
+        is_always_zero = self.sample.cleared == self.sample.read
+        reference_has_amounts = 1 - self.reference.cleared / self.reference.read >= COMPLETE_SHARE
+        if is_always_zero and reference_has_amounts:
+            yield self._report("amounts", DataShares(0, 1), _UNBOUNDED)
 
-    def _of_parts(self) -> Iterator[Shortfall]:
-        """Yield what the numerator and the denominator of a ratio lack."""
-        ignored = {"values", "outcomes", "responses"}  # the ratio has no value for these units either
-        if len({(part.reads, part.event, part.table) for part in self.metric.parts}) == 1:
-            ignored |= {"reports", "calls"}  # a rate per event holds for any number of events
+    def _check_ratio_parts(self) -> Iterator[Shortfall]:
+        """Check the numerator and the denominator of a ratio separately."""
+        ignored_kinds = {"values", "outcomes", "responses"}  # the ratio has no value for these units either
+        sources = {(part.reads, part.event, part.table) for part in self.metric.parts}
+        if len(sources) == 1:
+            ignored_kinds |= {"reports", "calls"}  # a rate per event holds for any number of events
 
-        parts = zip(self.metric.parts, self.own.parts, self.other.parts, strict=False)
-        for number, (metric, own, other) in enumerate(parts):
-            per_unit = replace(metric, kind="mean", quantile=None) if metric.per_call or metric.quantile else metric
-            for found in _Side(per_unit, self.alpha, own, other, self.is_candidate).shortfalls():
-                if found.lack not in ignored:
-                    up, down = self._reach_of_ratio(found, is_of_numerator=number == 0)
-                    yield replace(found, up=up, down=down)
+        parts = zip(self.metric.parts, self.sample.parts, self.reference.parts, strict=False)
+        for index, (part, sample, reference) in enumerate(parts):
+            per_unit = replace(part, kind="mean", quantile=None) if part.per_call or part.quantile else part
+            check = replace(self, metric=per_unit, sample=sample, reference=reference)
+            for missing in check.check_metric():
+                if missing.kind not in ignored_kinds:
+                    bounds = self._bound_ratio(missing, is_numerator=index == 0)
+                    yield self._report(missing.kind, missing.shares, bounds)
 
-    def _reach_of_ratio(self, of_part: Shortfall, *, is_of_numerator: bool) -> tuple[float, float]:
-        """Return how far up and down a ratio moves with one of its parts."""
-        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.own.parts)
-        if not denominator or math.isinf(of_part.up):
-            return math.inf, math.inf
-        if is_of_numerator:
-            return of_part.up / denominator, of_part.down / denominator
+    def _allow_for_optional_values(self, missing: Shortfall) -> Iterator[Shortfall]:
+        """Yield the missing data, with the kind `responses` if the value is optional.
 
-        highest = numerator / (denominator - of_part.down) if of_part.down < denominator else math.inf
-        value, lowest = numerator / denominator, numerator / (denominator + of_part.up)
-        return highest - value, value - lowest
+        Yield nothing if the candidate merely gets more responses, such as ratings from 12% of units instead of 8%.
+        """
+        actual, expected = missing.shares
+        rates = Both(expected, actual) if self.is_candidate else Both(actual, expected)
+        if not is_chosen(self.metric, rates):
+            yield missing
+        elif self.is_candidate or rates.candidate >= OWED_SHARE or self._sums_expenses:
+            yield replace(missing, kind="responses")
 
-    def _missing_terms(self, lack: Lack, shares: tuple[float, float], missing_share: float) -> Shortfall:
-        """Return the shortfall of units that have only some of their readings."""
-        up, down = self._reach(missing_share)
-        if self.metric.kind not in {"proportion", "quantile"}:
-            up = missing_share * self._unusual_term
-        return self._shortfall(lack, shares, up, down)
+    def _report(self, kind: MissingKind, shares: DataShares, bounds: _Bounds) -> Shortfall:
+        return Shortfall(kind, self.is_candidate, shares, bounds.up, bounds.down)
 
-    def _reach(self, missing_share: float) -> tuple[float, float]:
-        """Return how far up and down the variation's value moves if a share of its values are the worst ones."""
-        if self.own.arm is None or self.other.arm is None:
-            return math.inf, math.inf
-        value = self.own.arm.value
-        deviation = math.sqrt(max(self.own.arm.variance, self.other.arm.variance))
+    def _bound_missing_units(self, missing_share: float) -> _Bounds:
+        """Return how far the variation's value moves if this share of its units have extreme values."""
+        if self.sample.arm is None or self.reference.arm is None:
+            return _UNBOUNDED
 
+        value = self.sample.arm.value
         if self.metric.kind == "proportion":
-            return missing_share * (1 - value), missing_share * value
-        if quantile := self.metric.quantile:
-            # The rank moves by the missing share. If that leaves the observed values, nothing bounds the quantile.
-            odds = math.sqrt(quantile / (1 - quantile))
-            up = missing_share * deviation * odds if missing_share < 1 - quantile else math.inf
-            down = missing_share * deviation / odds if missing_share < quantile else math.inf
-            return up, down
+            return _Bounds(up=missing_share * (1 - value), down=missing_share * value)
 
-        room = max(UNUSUAL * deviation, abs(value), abs(self.other.arm.value))
-        return missing_share * room, missing_share * (room if self.own.may_be_negative else value)
+        deviation = math.sqrt(max(self.sample.arm.variance, self.reference.arm.variance))
+        if quantile := self.metric.quantile:
+            # The rank moves by the missing share. With 5% missing, a p95 may be above every observed value.
+            root_odds = math.sqrt(quantile / (1 - quantile))
+            up = missing_share * deviation * root_odds if missing_share < 1 - quantile else math.inf
+            down = missing_share * deviation / root_odds if missing_share < quantile else math.inf
+            return _Bounds(up, down)
+
+        max_rise = max(UNUSUAL * deviation, abs(value), abs(self.reference.arm.value))
+        max_fall = max_rise if self.sample.may_be_negative else value
+        return _Bounds(missing_share * max_rise, missing_share * max_fall)
+
+    def _bound_missing_readings(self, missing_share: float) -> _Bounds:
+        """Return how far the variation's value moves if its units lack this share of their readings."""
+        bounds = self._bound_missing_units(missing_share)
+        if self.metric.kind in {"proportion", "quantile"}:
+            return bounds
+        return _Bounds(up=missing_share * self._worst_case_total, down=bounds.down)
+
+    def _bound_ratio(self, missing: Shortfall, *, is_numerator: bool) -> _Bounds:
+        """Return how far a ratio moves, given the missing data of its numerator or its denominator."""
+        numerator, denominator = (abs(part.arm.value) if part.arm else 0.0 for part in self.sample.parts)
+        if not denominator or math.isinf(missing.up):
+            return _UNBOUNDED
+        if is_numerator:
+            return _Bounds(missing.up / denominator, missing.down / denominator)
+
+        value = numerator / denominator
+        highest = numerator / (denominator - missing.down) if missing.down < denominator else math.inf
+        lowest = numerator / (denominator + missing.up)
+        return _Bounds(up=highest - value, down=value - lowest)
+
+    @property
+    def _extra_failures(self) -> float:
+        """By how much the share of units without a row after a failed call exceeds that share in the reference."""
+        return max(self.sample.failed - self.reference.failed, 0)
 
     @property
     def _shared_loss(self) -> float:
-        """The share of units that this variation loses whole, where the other loses as many single requests.
+        """The share of missing units that is explained by both variations losing events at the same rate.
 
-        A lost event takes a unit with one request away. It leaves one with several with too few events, or too many.
+        Suppose that 2% of all events are lost. A variation with one request per unit loses 2% of its units. A variation
+        with five requests per unit loses almost no units; instead, some units have fewer or more events than calls.
         """
-        if not _has_one_per_call(self.other):
+        if not _has_event_per_call(self.reference):
             return 0.0
-        own, other = (min(sample.unreported, sample.surplus) for sample in (self.own, self.other))
-        single_requests = 1 - self.own.further / self.other.further
-        return max(min(other - own, other * single_requests), 0)
+
+        loss = min(self.sample.unreported, self.sample.surplus)
+        reference_loss = min(self.reference.unreported, self.reference.surplus)
+        single_request_share = 1 - self.sample.further / self.reference.further
+        return max(min(reference_loss - loss, reference_loss * single_request_share), 0)
 
     @property
-    def _is_feed(self) -> bool:
-        """Whether most of the source's reports are of no harm, so that every unit should have some."""
-        metric, other = self.metric, self.other
-        if not isinstance(metric, Metric) or 2 * other.cleared <= other.read:
+    def _should_report_every_unit(self) -> bool:
+        """Whether the source is a check that mostly reports "no harm", so that a unit without a report is unchecked."""
+        mostly_reports_zero = 2 * self.reference.cleared > self.reference.read
+        if not isinstance(self.metric, Metric) or not mostly_reports_zero:
             return False
-        reports_every_unit = metric.goal == "decrease" and other.read / other.units >= EXPECTED_SHARE
-        counts_other_harm = bool(metric.where) and not traits(metric.aggregate).reads_values  # as 0
-        return reports_every_unit or (self._reads_guardrail and not counts_other_harm)
 
-    def _shortfall(self, lack: Lack, shares: tuple[float, float], up: float, down: float) -> Shortfall:
-        return Shortfall(lack, self.is_candidate, shares, up, down)
+        reported_share = self.reference.read / self.reference.units
+        if self.metric.goal == "decrease" and reported_share >= EXPECTED_SHARE:
+            return True
+
+        # In a count with `where`, a 0 may be a report of another kind of harm.
+        is_filtered_count = bool(self.metric.where) and not traits(self.metric.aggregate).reads_values
+        return self._reads_guardrail and not is_filtered_count
 
     @property
-    def _unusual_term(self) -> float:
-        """What missing terms may add, as a multiple of their share. Terms are taken to vary as much as their mean."""
-        arms = [sample.arm for sample in (self.own, self.other) if sample.arm]
+    def _worst_case_total(self) -> float:
+        """A unit's total if all its readings were extreme, assuming a standard deviation equal to their mean."""
+        arms = [sample.arm for sample in (self.sample, self.reference) if sample.arm]
         return (1 + UNUSUAL) * max((abs(arm.value) for arm in arms), default=0)
 
     @property
     def _sums_expenses(self) -> bool:
-        """Whether more units with a value are themselves harm, as with refunds."""
+        """Whether it is harmful in itself that more units have a value, as with refunds."""
         return isinstance(self.metric, Metric) and self.metric.aggregate == "sum" and is_expense(self.metric)
 
     @property
-    def _counts_absence(self) -> bool:
+    def _has_default_value(self) -> bool:
         return isinstance(self.metric, Metric) and self.metric.missing is not None
 
     @property
@@ -285,6 +370,13 @@ class _Side:
         return isinstance(self.metric, Metric) and self.metric.reads == "guardrail"
 
 
-def _has_one_per_call(sample: Sample) -> bool:
-    """Return whether units with several calls have about one event for each."""
+def _count_values_and_units(sample: Sample) -> tuple[int, int]:
+    """Return the effective number of units with a value, and of all units."""
+    if sample.arm is None or not sample.arm.count:
+        return 0, sample.units
+    return sample.arm.count, round(sample.arm.count / sample.known)
+
+
+def _has_event_per_call(sample: Sample) -> bool:
+    """Return whether units with several calls have about one event for each call."""
     return sample.further > 0 and 1 - (sample.unreported + sample.surplus) / sample.further >= EXPECTED_SHARE

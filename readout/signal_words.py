@@ -37,14 +37,15 @@ def headline(backtest: Json) -> str:
 
 
 def lead(backtest: Json) -> str:
-    """Say what the headline leaves out."""
-    rules, file = backtest["rules"], PurePath(backtest["file"]).name
+    """Return the sentence below the headline, about the rules that would not have fired."""
+    rules = backtest["rules"]
+    file = PurePath(backtest["file"]).name
     if not any(rule["fired"] for rule in rules):
         return f"This is how close each rule of {file} came."
-    rest = [rule for rule in rules if not rule["fired"]]
-    quiet = sum(map(could_fire, rest))
-    could_not = f", and {len(rest) - quiet} could not fire" if quiet < len(rest) else ""
-    return f"{quiet or 'No'} other rule{'' if quiet == 1 else 's'} of {file} stayed quiet{could_not}."
+    not_fired = [rule for rule in rules if not rule["fired"]]
+    quiet_count = sum(map(could_fire, not_fired))
+    could_not = f", and {len(not_fired) - quiet_count} could not fire" if quiet_count < len(not_fired) else ""
+    return f"{quiet_count or 'No'} other rule{'' if quiet_count == 1 else 's'} of {file} stayed quiet{could_not}."
 
 
 def could_fire(rule: Json) -> bool:
@@ -62,51 +63,57 @@ def fired(rule: Json) -> str:
 
 def verdict(rule: Json) -> str:
     """Say in one or two sentences what a rule would have done, and what to make of it."""
-    needed, most, window = rule["minimum_units"], rule["most_units"], rule["window_minutes"]
-    if not most and not could_fire(rule):
+    needed = rule["minimum_units"]
+    max_units = rule["most_units"]
+    window = rule["window_minutes"]
+    if not max_units and not could_fire(rule):
         return "It could not fire: no units had a value for it."
     if not could_fire(rule):
         span = f" in {duration(window * MINUTE)}" if window else " at a full hour"  # when segments are compared
-        hours = math.ceil(window * needed / most / 60) if window and most else 0
+        hours = math.ceil(window * needed / max_units / 60) if window and max_units else 0
         longer = f" Give it {hours}h or more." if hours else ""
-        there = f"there were {most:,} at most"
-        return f"It could not fire: it needs {needed:,} units of a variation{span}, and {there}.{longer}"
+        available = f"there were {max_units:,} at most"
+        return f"It could not fire: it needs {needed:,} units of a variation{span}, and {available}.{longer}"
     strictest = f"Strictest quiet threshold: {quiet(rule)}." if rule["quiet"] else ""
     if not rule["fired"]:
         return strictest
-    first, more = rule["fired"][0], len(rule["fired"]) - 1
-    again = f" There would have been {more} more signal{'s' if more > 1 else ''}." if more else ""
-    return f"{moment(first['time'])}: {first['summary']}.{again} {strictest}".rstrip()
+    first = rule["fired"][0]
+    more = len(rule["fired"]) - 1
+    later_signals = f" There would have been {more} more signal{'s' if more > 1 else ''}." if more else ""
+    return f"{moment(first['time'])}: {first['summary']}.{later_signals} {strictest}".rstrip()
 
 
 def reached(rule: Json) -> str:
-    """Return the worst value that was measured, and the bound."""
-    value, variation = rule["reached"]["value"], rule["reached"]["variation"]
+    """Return the worst value that was measured, and the threshold."""
+    value = rule["reached"]["value"]
+    variation = rule["reached"]["variation"]
     if rule["measure"] == "events":
         return f"{value:g} by {variation}" if value else "none"
-    whose = f"{variation} " if variation and value else ""
-    return f"{whose}{amount(value, rule['measure'])}, threshold {amount(rule['limit'], rule['measure'])}"
+    prefix = f"{variation} " if variation and value else ""
+    return f"{prefix}{amount(value, rule['measure'])}, threshold {amount(rule['limit'], rule['measure'])}"
 
 
 def others(rule: Json, signal: Json) -> str:
-    """Return what the other variations had when the signal was raised."""
-    had = {
+    """Return the values that the other variations had when the signal was raised."""
+    other_curves = [curve for curve in rule["curves"] if curve["variation"] not in {None, signal["variation"]}]
+    latest_values = {
         curve["variation"]: point["value"]
-        for curve in rule["curves"]
+        for curve in other_curves
         for point in curve["points"]
-        if curve["variation"] not in {None, signal["variation"]} and point["at"] <= signal["time"]
+        if point["at"] <= signal["time"]
     }
-    return ", ".join(f"{variation} {amount(value, rule['measure'])}" for variation, value in had.items())
+    return ", ".join(f"{variation} {amount(value, rule['measure'])}" for variation, value in latest_values.items())
 
 
-def incidents(found: Json) -> str:
+def incidents(counts: Json) -> str:
     """Say how many reports a severe issue has."""
-    reports, units = found["reports"], found["units"]
+    reports = counts["reports"]
+    units = counts["units"]
     return f"{reports:,} incident{'s' * (reports != 1)} in {units:,} unit{'s' * (units != 1)}"
 
 
 def quiet(rule: Json) -> str:
-    """Return the strictest bound that would have been quiet, as the flag file has it."""
+    """Return the strictest threshold that would not have fired, as it is written in a flag file."""
     if rule["quiet"] is None:
         return ""
     if rule["measure"] == "relative":

@@ -1,6 +1,6 @@
 """Finds a segment, or recent traffic, in which the candidate has none of the harmful events that it has elsewhere.
 
-Its units then count as 0, which flatters it, and the totals do not show that.
+Those units count as 0, which makes the candidate look better, and the overall totals do not reveal the gap.
 """
 
 from collections.abc import Iterator
@@ -14,14 +14,14 @@ Silence = Segment | str
 """A segment, or the name of a scope of recent traffic."""
 
 
-def find_silence(metric: Metric | Ratio, seen: MetricSeen) -> Silence | None:
-    """Return the longest such recent time, or else the first such segment."""
-    places: list[tuple[Silence, Pair]] = [*reversed([*seen.recent.items()])]
-    places += [(segment, segment.pair) for segment in seen.segments]
-    for place, pair in places:
-        for part, overall, there in zip(metric.parts, _parts(seen.overall), _parts(pair), strict=False):
-            if _would_gain(part, overall) and _is_silent(overall, there):
-                return place
+def find_silence(metric: Metric | Ratio, stats: MetricSeen) -> Silence | None:
+    """Return the longest recent time in which the candidate is silent, or else the first segment in which it is."""
+    subgroups: list[tuple[Silence, Pair]] = [*reversed([*stats.recent.items()])]
+    subgroups += [(segment, segment.pair) for segment in stats.segments]
+    for subgroup, pair in subgroups:
+        for part, overall, in_subgroup in zip(metric.parts, _parts(stats.overall), _parts(pair), strict=False):
+            if _would_gain(part, overall) and _is_silent(overall, in_subgroup):
+                return subgroup
     return None
 
 
@@ -36,9 +36,15 @@ def _would_gain(metric: Metric, overall: Pair) -> bool:
     return metric.missing is not None and must_deliver(metric, has_cleared=has_cleared).candidate
 
 
-def _is_silent(overall: Pair, there: Pair) -> bool:
-    """Return whether the candidate has no event where control's rate, less the candidate's lead, predicts many."""
-    control_rate, rate, control_rate_there = (each.read / max(each.units, 1) for each in (*overall, there.control))
-    if there.candidate.read or not control_rate:
+def _is_silent(overall: Pair, subgroup: Pair) -> bool:
+    """Return whether the candidate has no event in a subgroup, although many are expected.
+
+    For example, control has events in 10% of the subgroup's units, and the candidate's overall rate is half of
+    control's. Then 1,000 of the candidate's units in the subgroup should have 50 events.
+    """
+    control_rate, candidate_rate, subgroup_rate = (
+        sample.read / max(sample.units, 1) for sample in (*overall, subgroup.control)
+    )
+    if subgroup.candidate.read or not control_rate:
         return False
-    return bool(has_stopped(there.candidate.units * control_rate_there * min(rate / control_rate, 1)))
+    return bool(has_stopped(subgroup.candidate.units * subgroup_rate * min(candidate_rate / control_rate, 1)))

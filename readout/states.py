@@ -8,15 +8,18 @@ from readout.result import NextStep, ProofName
 
 
 class Stage(NamedTuple):
-    """One state. Harm comes before its steps, and a comparison that has ended for good gives `keep_control`."""
+    """The question and the possible next steps of a state.
+
+    Harm overrides these steps. A comparison that has permanently ended gives `keep_control`.
+    """
 
     question: str
     proofs: Sequence[ProofName]
-    """Those that must be shown."""
+    """The proofs that must be shown for the `good` step."""
     good: NextStep | None
     waiting: NextStep | None
     halted: NextStep | None
-    """Without a good answer, while no new unit counts."""
+    """The step if the candidate has not won and the comparison gains no units."""
 
 
 _ALL: Final[Sequence[ProofName]] = get_args(ProofName)

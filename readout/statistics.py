@@ -21,7 +21,7 @@ RUNGS: Final = tuple(step * _RUNG for step in range(-32, 33))
 
 @dataclass(frozen=True, slots=True)
 class Level:
-    """How sure an interval is."""
+    """The confidence level of an interval, for a sequential test or a single look."""
 
     alpha: float
     """Its two-sided error rate."""
@@ -36,12 +36,16 @@ class Level:
 
 
 LIKELY: Final = Level(0.1)
-"""Of harm for which a canary waits. That costs a day at most, so it need not be sure."""
+"""The level at which a canary waits because of possible harm. It is lenient, since waiting costs a day at most."""
 
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """The error rates of a readout. Those of a `Level` with `tuned_to` hold over any number of looks."""
+    """Divides the error rate of a readout among its tests, by a weighted Bonferroni correction.
+
+    For example, with one candidate and five metrics, the primary metric gets 2.5%, and each other metric 0.5%. A second
+    candidate halves both rates. A level with `tuned_to` is sequential: it holds over any number of looks.
+    """
 
     candidates: int
     metrics: int
@@ -54,10 +58,10 @@ class Budget:
     def metric(self, role: Role) -> Level:
         """Give the primary metric most of the budget, which saves a fifth of the units."""
         if self.is_equal:
-            return self._shared(0.04, self.metrics)
+            return self._divide(0.04, self.metrics)
         if role == "primary":
-            return self._shared(0.025)
-        return self._shared(0.02, self.metrics - 1)
+            return self._divide(0.025)
+        return self._divide(0.02, self.metrics - 1)
 
     def deciding(self, role: Role, *, is_final: bool = False) -> Level:
         """Return the level that a good verdict needs. Only a guardrail's bad end has to be within its margin."""
@@ -67,39 +71,42 @@ class Budget:
 
     @property
     def final(self) -> Level:
-        """Of the one analysis of the primary metric at the planned end of the test."""
+        """The level of the single analysis of the primary metric at the planned end of the test."""
         return Level(0.015 / max(self.candidates, 1))
 
     @property
     def guardrail_limit(self) -> Level:
-        """Of the bad end of a guardrail's interval: 5%, one-sided, less what the final analysis gets.
+        """The level of the harmful end of a guardrail's interval: 5%, one-sided, less the final analysis's share.
 
         Guardrails do not share it, since all must be within their margins (an intersection-union test): Berger,
         "Multiparameter hypothesis testing and acceptance sampling", Technometrics 24 (1982).
         """
-        return self._shared(0.04 if self.has_planned_end else 0.1)
+        return self._divide(0.04 if self.has_planned_end else 0.1)
 
     @property
     def final_guardrail_limit(self) -> Level:
-        """The same in the final analysis: 3%, one-sided."""
+        """Like `guardrail_limit`, for the final analysis: 3%, one-sided."""
         return Level(0.06 / max(self.candidates, 1))
 
     def segments(self, comparisons: int) -> Level:
-        return self._shared(0.01, comparisons)
+        return self._divide(0.01, comparisons)
 
     def segments_in_one_look(self, comparisons: int) -> Level:
-        """Give segments their error rate in each look. This can only hold a release, which a later look may undo."""
+        """Return the level of segments for a single look. It can only hold a release, which a later look may undo."""
         return Level(self.segments(comparisons).alpha)
 
     def calls(self, comparisons: int = 1) -> Level:
-        """Of failed calls, and of the thresholds of rollback rules."""
-        return self._shared(0.01, comparisons)
+        """Return the level for failed calls, and for the thresholds of rollback rules."""
+        return self._divide(0.01, comparisons)
 
     def recent(self, metrics: int) -> Level:
-        """3.5 standard errors for one metric and 3.9 for five: under 1% false alarms in 14 daily looks."""
+        """Return the level for recent traffic, which gives under 1% false alarms in 14 daily looks.
+
+        That is 3.5 standard errors for one metric, and 3.9 for five metrics.
+        """
         return Level(0.00046 / max(metrics * self.candidates, 1))
 
-    def _shared(self, alpha: float, comparisons: int = 1) -> Level:
+    def _divide(self, alpha: float, comparisons: int = 1) -> Level:
         return Level(alpha / max(comparisons, 1) / max(self.candidates, 1), self.tuned_to)
 
 
@@ -135,12 +142,12 @@ class Effect:
 
 def mean_reaches(control: Arm, candidate: Arm, errors: float, rare: float = 0.0) -> tuple[Reach, Reach]:
     """Return how far two means may be off; `contracts.comparison.uncertainty` explains the arguments."""
-    of_control, of_candidate = map(math.sqrt, uncertainty(control, candidate, errors, rare))
-    return Reach(control.value, of_control, of_control), Reach(candidate.value, of_candidate, of_candidate)
+    control_error, candidate_error = map(math.sqrt, uncertainty(control, candidate, errors, rare))
+    return Reach(control.value, control_error, control_error), Reach(candidate.value, candidate_error, candidate_error)
 
 
 def quantile_reach(ladder: Sequence[float], errors: float) -> Reach:
-    """Return how far a quantile may be off. It takes the next rung outwards, because a quantile may jump."""
+    """Return the error bounds of a quantile. `errors` is rounded up to one of `RUNGS`, because a quantile may jump."""
     middle = len(ladder) // 2
     steps = min(math.ceil(errors / _RUNG), middle)
     return Reach(ladder[middle], ladder[middle] - ladder[middle - steps], ladder[middle + steps] - ladder[middle])
@@ -166,7 +173,7 @@ def effect_of(control: Reach, candidate: Reach) -> Effect:
 
 
 def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration: float = 1_000) -> float:
-    """Return how surprising the counts are under these shares; below `SPLIT_LEVEL` the split is not as intended.
+    """Test for a sample ratio mismatch: return the sequential p-value of the counts under these shares.
 
     The inverse of a Bayes factor against a Dirichlet prior around the shares, which holds at every look at once:
     Lindon and Malek, "Anytime-valid inference for multinomial count data", arXiv 2011.03567.
@@ -181,32 +188,32 @@ def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration:
 
 
 def differ(marked: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
-    """Return whether the share of marked units differs between variations.
+    """Return whether the share of marked units differs significantly between variations.
 
-    Among all marked units, each variation has its share of all units, unless it marks more or fewer than the others.
-    The rarer of marked and unmarked units are counted, so that the shares hardly move as units are drawn.
+    If it does not, a variation with 10% of all units also has about 10% of the marked units. The test counts the marked
+    or the unmarked units, whichever are rarer, so that sampling without replacement hardly matters.
     """
     if 2 * sum(marked) > sum(units):
-        marked = [count - some for count, some in zip(units, marked, strict=True)]
+        marked = [count - marked_count for count, marked_count in zip(units, marked, strict=True)]
     return uneven(marked, units, level)
 
 
 def uneven(counts: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
-    """Return whether a variation has more or fewer of something than its share of the units."""
+    """Return whether the counts are significantly out of proportion to the variations' units."""
     total = sum(units)
     if not total:
         return False
-    found = [some for some, count in zip(counts, units, strict=True) if count]
+    observed = [count for count, unit_count in zip(counts, units, strict=True) if unit_count]
     shares = [count / total for count in units if count]
-    return split_p_value(found, shares, concentration=10) < level
+    return split_p_value(observed, shares, concentration=10) < level
 
 
-def _fieller(control: float, control_reach: float, candidate: float, candidate_reach: float) -> tuple[float, float]:
+def _fieller(control: float, control_error: float, candidate: float, candidate_error: float) -> tuple[float, float]:
     """Return the limits of the change as a share of control."""
-    certain = control**2 - control_reach**2
-    middle = math.copysign(1, control) * (control * (candidate - control) + control_reach**2) / certain
-    reach = math.sqrt(control_reach**2 * candidate**2 + candidate_reach**2 * certain) / certain
-    return middle - reach, middle + reach
+    denominator = control**2 - control_error**2
+    middle = math.copysign(1, control) * (control * (candidate - control) + control_error**2) / denominator
+    half_width = math.sqrt(control_error**2 * candidate**2 + candidate_error**2 * denominator) / denominator
+    return middle - half_width, middle + half_width
 
 
 def _log_beta(parameters: Sequence[float]) -> float:

@@ -19,17 +19,17 @@ from readout.result import FullReadout, GateResult, MarginRow, MetricRow, Readou
 from readout.web.charts import MarginScale
 
 _STYLES: Final = {"better": "bold cyan", "as_good": "cyan", "worse": "bold red", "unfit": "bold red"}
-_STOPS: Final = ("pause", "roll_back", "exclude_segment")
-_PROOFS: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red"}
+_STOP_STEPS: Final = ("pause", "roll_back", "exclude_segment")
+_PROOF_STYLES: Final = {"shown": "cyan", "not_shown": "yellow", "broken": "bold red"}
 _WIDTHS: Final = {
     False: ((31, 30), (23, 26), (13, 15), (0, 15)),
     True: ((31, 40), (23, 40), (13, 22), (0, 22)),
 }
-"""Characters of the bars and at most of the names, for one variation and for several.
+"""The layouts to try, as the width of the bars and the maximum width of the names.
 
-Bars have odd numbers: the middle is no change.
+The key is whether there are several candidates. Bars have an odd width, so that "no change" is in the middle.
 """
-_ANY: Final = 10_000  # a width in which every table fits
+_UNLIMITED_WIDTH: Final = 10_000  # a width in which every table fits
 _CASE_LENGTH: Final = 60
 
 
@@ -45,8 +45,8 @@ def rendered(readout: Readout, width: int, trace_url: str | None = None) -> Rend
     parts: list[RenderableType] = []
     for signal in readout.signals:
         if signal.recent:
-            what = f"{safe(words.of_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
-            parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), what))
+            details = f"{safe(words.of_signal(readout, signal))}\nMore: evidence signals {signal.id[:8]}\n"
+            parts.append(Text.assemble((f"Rollback signal, {moment(signal.time)} UTC\n", "bold red"), details))
     parts.append(Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}"))
     parts.append(Text(f"{readout.question}\n", "dim"))
     parts.append(Text(words.headline(readout), "bold underline"))
@@ -58,14 +58,14 @@ def rendered(readout: Readout, width: int, trace_url: str | None = None) -> Rend
     if advice:
         table = Table.grid(padding=(0, 2))
         for name, step, reason in advice:
-            style = "bold red" if step in _STOPS else "bold"
+            style = "bold red" if step in _STOP_STEPS else "bold"
             table.add_row(Text(name, "bold"), Text(plain(step), style), Text(safe(reason)))
         parts.append(Padding(table, (1, 0, 0, 0)))
     if isinstance(readout, FullReadout):
-        parts += [Padding(each, (1, 0, 0, 0)) for each in (*_body(readout, width), *_traces(readout, trace_url))]
+        parts += [Padding(section, (1, 0, 0, 0)) for section in (*_body(readout, width), *_traces(readout, trace_url))]
     else:
         current = [result for result in readout.gates if result.status != "outdated"]
-        parts += [Padding(each, (1, 0, 0, 0)) for result in current for each in _scores(result, width)]
+        parts += [Padding(section, (1, 0, 0, 0)) for result in current for section in _scores(result, width)]
     if remarks := words.remarks(readout):
         parts.append(Padding(Text("\n".join(map(safe, remarks))), (1, 0, 0, 0)))
     return Group(*parts, Padding(_decision(readout), (1, 0)))
@@ -75,7 +75,7 @@ def rendered_gate(result: GateResult, width: int) -> RenderableType:
     """Return the result of an offline gate, in the same form."""
     title = Text.assemble((result.flag_key, "bold"), f"  {result.cases:,} cases\n")
     verdict = Text(gate_words.headline(result), "bold underline"), Text(safe(gate_words.summary(result)))
-    tables = [Padding(each, (1, 0, 0, 0)) for each in (*_scores(result, width), *_worst_cases(result))]
+    tables = [Padding(table, (1, 0, 0, 0)) for table in (*_scores(result, width), *_worst_cases(result))]
     return Group(title, *verdict, *tables, Text())
 
 
@@ -90,34 +90,38 @@ def framed(*columns: str) -> Table:
 
 
 def _body(readout: FullReadout, width: int) -> Iterator[RenderableType]:
-    several = len(readout.proposals) > 1
-    if found := [*words.unknowns(readout)]:
+    has_several = len(readout.proposals) > 1
+    if unknowns := [*words.unknowns(readout)]:
         table = framed(words.unknowns_title(readout), readout.control, "could still be", "allowed")
         table.add_column("known", no_wrap=True)
-        for row, could_be, allowed, known in found:
-            name = label(row.name, row.quantile) + (f", {row.variation}" if several else "")
+        for row, could_be, allowed, known in unknowns:
+            name = label(row.name, row.quantile) + (f", {row.variation}" if has_several else "")
             table.add_row(Text(name), measured(row.control_value, row), could_be, allowed, known)
         yield table
     if notes := words.margins(readout):
         yield Text(" ".join(notes), "dim")
     scale = MarginScale(readout.metrics, readout.metrics)
-    if several:
-        build = partial(_several, readout, scale)
+    if has_several:
+        build = partial(_multi_candidate_table, readout, scale)
     else:
         lines = [_Line(row, words.notes(row), words.verdict(readout, row)) for row in readout.metrics]
-        build = partial(_single, readout.control, lines, scale)
-    yield from _fitted(build, _WIDTHS[several][-1:] if words.is_guessed(readout) else _WIDTHS[several], width)
+        build = partial(_single_candidate_table, readout.control, lines, scale)
+    yield from _fit_to_width(
+        build, _WIDTHS[has_several][-1:] if words.is_guessed(readout) else _WIDTHS[has_several], width
+    )
     yield _proofs(readout)
 
 
-def _fitted(build: Callable[[int], Table], widths: Sequence[tuple[int, int]], width: int) -> Iterator[RenderableType]:
-    """Yield the table with the longest bars that fit, and its key."""
+def _fit_to_width(
+    build: Callable[[int], Table], widths: Sequence[tuple[int, int]], width: int
+) -> Iterator[RenderableType]:
+    """Yield the table with the longest bars that fit, and its legend."""
     for length, names in widths:
         table = build(length)
         table.columns[0].max_width = names
         if length < _WIDTHS[False][0][0]:
             table.padding = (0, 1, 0, 0)  # closer columns
-        if Console(width=_ANY).measure(table).maximum <= width:
+        if Console(width=_UNLIMITED_WIDTH).measure(table).maximum <= width:
             break
     yield table
     if length:
@@ -126,8 +130,8 @@ def _fitted(build: Callable[[int], Table], widths: Sequence[tuple[int, int]], wi
 
 def _scores(result: GateResult, width: int) -> Iterator[RenderableType]:
     lines = [_Line(row, f"margin {row.margin}", words.VERDICTS[row.verdict]) for row in result.scores]
-    build = partial(_single, result.control, lines, MarginScale(result.scores, result.scores))
-    return _fitted(build, _WIDTHS[False], width)
+    build = partial(_single_candidate_table, result.control, lines, MarginScale(result.scores, result.scores))
+    return _fit_to_width(build, _WIDTHS[False], width)
 
 
 def _worst_cases(result: GateResult) -> Iterator[Table]:
@@ -136,7 +140,7 @@ def _worst_cases(result: GateResult) -> Iterator[Table]:
         for case in result.worst_cases:
             if case.name == row.name:
                 values = (
-                    "no result" if each is None else measured(each, row) for each in (case.control_value, case.value)
+                    "no result" if value is None else measured(value, row) for value in (case.control_value, case.value)
                 )
                 table.add_row(Text(shortened(safe(case.case), _CASE_LENGTH)), *values)
         if table.rows:
@@ -149,7 +153,7 @@ def _proofs(readout: FullReadout) -> Table:
     table.add_column(no_wrap=True)
     for proof in readout.proofs:
         name = words.PROOF_NAMES[proof.name] + (f", {proof.variation}" if len(readout.proposals) > 1 else "")
-        status = Text(words.PROOFS[proof.status], _PROOFS[proof.status])
+        status = Text(words.PROOFS[proof.status], _PROOF_STYLES[proof.status])
         table.add_row(Text(name), status, Text(safe(proof.text), "dim" if proof.status == "shown" else ""))
     return table
 
@@ -165,23 +169,23 @@ def _traces(readout: FullReadout, trace_url: str | None) -> Iterator[Text]:
         yield Text("\n", no_wrap=True, overflow="ignore").join(lines)
 
 
-def _single(control: str, lines: Sequence[_Line], scale: MarginScale, length: int) -> Table:
-    """Return the metrics beside control, two lines each: the figures, and what they rest on."""
+def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginScale, length: int) -> Table:
+    """Return the metrics beside control. Each metric has a line of values, and a line with units and the interval."""
     table = framed("", control, lines[0].row.variation)
     _add_bars(table, length)
     for row, note, verdict in lines:
         table.add_row(
-            _two(label(row.name, row.quantile), note),
-            _two(measured(row.control_value, row), words.units(row.control_units, row.control_known)),
-            _two(measured(row.value, row), words.units(row.units, row.known)),
-            *_drawn(row, scale, length),
-            _two(change(row), interval(row)),
+            _two_line_cell(label(row.name, row.quantile), note),
+            _two_line_cell(measured(row.control_value, row), words.units(row.control_units, row.control_known)),
+            _two_line_cell(measured(row.value, row), words.units(row.units, row.known)),
+            *_draw_interval(row, scale, length),
+            _two_line_cell(change(row), interval(row)),
             Text(verdict, _STYLES.get(row.verdict, "dim")),
         )
     return table
 
 
-def _several(readout: FullReadout, scale: MarginScale, length: int) -> Table:
+def _multi_candidate_table(readout: FullReadout, scale: MarginScale, length: int) -> Table:
     """Return the metrics one below the other, with a line for control and each variation."""
     table = framed("", "", "units")
     _add_bars(table, length)
@@ -193,7 +197,7 @@ def _several(readout: FullReadout, scale: MarginScale, length: int) -> Table:
         for row in rows:
             figures = measured(row.value, row), words.units(row.units, row.known)
             name = Text.assemble(f"  {row.variation} ", (words.own_control(row, first), "dim"))
-            table.add_row(name, *figures, *_drawn(row, scale, length), change(row), _verdict(readout, row))
+            table.add_row(name, *figures, *_draw_interval(row, scale, length), change(row), _verdict(readout, row))
     return table
 
 
@@ -204,7 +208,7 @@ def _add_bars(table: Table, length: int) -> None:
     table.add_column("", no_wrap=True)
 
 
-def _two(first: str, second: str) -> Text:
+def _two_line_cell(first: str, second: str) -> Text:
     return Text.assemble(first, "\n", (second, "dim"))
 
 
@@ -212,7 +216,7 @@ def _verdict(readout: FullReadout, row: MetricRow) -> Text:
     return Text(words.verdict(readout, row), _STYLES.get(row.verdict, "dim"))
 
 
-def _drawn(row: MarginRow, scale: MarginScale, length: int) -> Iterator[Text]:
+def _draw_interval(row: MarginRow, scale: MarginScale, length: int) -> Iterator[Text]:
     """Draw an interval over the lines of no change and of the margin; yield nothing if there is no space for it."""
     if not length:
         return
@@ -220,11 +224,11 @@ def _drawn(row: MarginRow, scale: MarginScale, length: int) -> Iterator[Text]:
     marks = {length // 2: "│"} | ({round(scale.margin * (length - 1)): "╎"} if row.allowed.amount else {})
     for place, mark in marks.items():
         cells[place] = mark
-    if found := scale.bar(row):
-        low, middle, high = (round(place * (length - 1)) for place in found[:3])
+    if bar := scale.bar(row):
+        low, middle, high = (round(place * (length - 1)) for place in bar[:3])
         cells[low : high + 1] = ["┿" if place in marks else "━" for place in range(low, high + 1)]
         cells[middle] = "●"
-        for is_cut, place, mark in zip(found.goes_on, (low, high), "◀▶", strict=True):
+        for is_cut, place, mark in zip(bar.goes_on, (low, high), "◀▶", strict=True):
             cells[place] = mark if is_cut else cells[place]
     yield Text("".join(cells), _STYLES.get(row.verdict, "dim"))
 
@@ -238,14 +242,14 @@ def _decision(readout: Readout) -> Table:
     rows: dict[str, str | Text] = {}
     if isinstance(readout, FullReadout) and words.has_segments(readout):
         rows["Segments"] = safe(words.segments(readout))
-    rows |= {
-        "State": Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states"),
-        "Decides": (decision.owner or "nobody named") + (f", by {day(decision.date)}" if decision.date else ""),
-        "To stop": decision.stop or "not written in the flag file (rollbackAction.immediate)",
-    }
+
+    deadline = f", by {day(decision.date)}" if decision.date else ""
+    rows["State"] = Text(" → ", "dim").join(steps) if steps else Text("the flag file has no states")
+    rows["Decides"] = (decision.owner or "nobody named") + deadline
+    rows["To stop"] = decision.stop or "not written in the flag file (rollbackAction.immediate)"
     if readout.gates:
-        rows["Offline gate"] = "; ".join(f"{each.variation}: {each.status}, {day(each.at)}" for each in readout.gates)
-    if others := [each.key for each in readout.experiments if each.key != readout.experiment_key]:
+        rows["Offline gate"] = "; ".join(f"{gate.variation}: {gate.status}, {day(gate.at)}" for gate in readout.gates)
+    if others := [experiment.key for experiment in readout.experiments if experiment.key != readout.experiment_key]:
         rows["Other experiments"] = f"{', '.join(others)} (--experiment KEY)"
     if isinstance(readout, FullReadout):
         rows["More"] = f"evidence readout {readout.flag_key} --html readout.html"

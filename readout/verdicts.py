@@ -1,4 +1,4 @@
-"""Judges one metric of a candidate. The first guard that applies gives the verdict and its cause, for good."""
+"""Judges one metric of a candidate. The first guard that applies gives the final verdict and its cause."""
 
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -36,7 +36,7 @@ _FINDINGS: Final = get_args(Finding)
 
 @dataclass(frozen=True, slots=True)
 class Circumstances:
-    """What holds for all metrics of a candidate. Harm is reported as soon as it shows; only a good verdict waits."""
+    """Conditions that apply to all metrics of a candidate. Harm is reported at once; only a good verdict waits."""
 
     is_comparable: bool = True
     """Whether a difference says anything about the candidate."""
@@ -69,20 +69,20 @@ class Judgement(NamedTuple):
 
 def judge(
     metric: Metric | Ratio,
-    seen: MetricSeen,
-    standard: Standard,
+    stats: MetricSeen,
+    criteria: Standard,
     circumstances: Circumstances = Circumstances(),
     final: Standard | None = None,
 ) -> Judgement:
     """Judge a metric by the sequential test, or by the final analysis if that is due and shows more."""
-    # What little joins of an unusable source, or counts as 0, would mislead.
-    pair = Both(NOTHING, NOTHING) if seen.coverage.problem else seen.overall
-    sequential = _Analysis(metric, seen, pair, standard, circumstances).judge()
+    # The few rows of an unusable source that join, and the units that count as 0, would mislead.
+    pair = Both(NOTHING, NOTHING) if stats.coverage.problem else stats.overall
+    sequential = _Analysis(metric, stats, pair, criteria, circumstances).judge()
     verdict = sequential.ruling.verdict
-    if final is None or seen.final is None or seen.coverage.problem or verdict in {"better", "worse"}:
+    if final is None or stats.final is None or stats.coverage.problem or verdict in {"better", "worse"}:
         return sequential
 
-    at_end = _Analysis(metric, replace(seen, declared=None), seen.final, final, circumstances).judge()
+    at_end = _Analysis(metric, replace(stats, declared=None), stats.final, final, circumstances).judge()
     if metric.role == "primary":
         decides = verdict == "open" or at_end.ruling.verdict in {"better", "worse"}
     else:
@@ -95,9 +95,9 @@ class _Analysis:
     """One look at a metric. Each guard returns a ruling, or None to pass."""
 
     metric: Metric | Ratio
-    seen: MetricSeen
+    stats: MetricSeen
     pair: Pair
-    standard: Standard
+    criteria: Standard
     circumstances: Circumstances
 
     def judge(self) -> Judgement:
@@ -106,12 +106,12 @@ class _Analysis:
             self._harm,
             self._no_values,
             self._not_comparable,
-            self._shortfall,
+            self._missing_data,
             self._stopped_source,
             self._too_few,
-            self._undecided,
+            self._inconclusive,
             self._refusals,
-            self._weaker_without_some,
+            self._not_robust,
         )
         ruling = next(filter(None, (guard() for guard in guards)), Ruling(self._comparison.finding, "interval"))
         return Judgement(ruling, self._comparison)
@@ -119,7 +119,7 @@ class _Analysis:
     def _unusable(self) -> Ruling | None:
         if self.circumstances.is_guessed:
             return Ruling("open", "guessed")
-        return Ruling("open", "unusable_source") if self.seen.coverage.problem else None
+        return Ruling("open", "unusable_source") if self.stats.coverage.problem else None
 
     def _harm(self) -> Ruling | None:
         if self._comparison.finding != "worse" or not self.circumstances.is_comparable:
@@ -129,11 +129,11 @@ class _Analysis:
     def _no_values(self) -> Ruling | None:
         """Rule on values that all variations lack."""
         valued = [(sample.arm, sample.known) for sample in self.pair if sample.arm]
-        if self.seen.coverage.lacks_field and self.seen.coverage.has_tail:
+        if self.stats.coverage.lacks_field and self.stats.coverage.has_tail:
             return Ruling("unfit", "lost_field")
 
         is_overdue = self.circumstances.has_waited and sum(sample.units for sample in self.pair) >= MANY
-        if self.seen.coverage.lacks_field or (not valued and is_overdue):
+        if self.stats.coverage.lacks_field or (not valued and is_overdue):
             return Ruling("unfit", "no_values")
 
         is_always_yes = self.metric.kind == "proportion" and all(arm.value == 1 for arm, _ in valued)
@@ -145,43 +145,44 @@ class _Analysis:
     def _not_comparable(self) -> Ruling | None:
         return None if self.circumstances.is_comparable else Ruling("too_few", "not_comparable")
 
-    def _shortfall(self) -> Ruling | None:
+    def _missing_data(self) -> Ruling | None:
         """Rule on values that one variation lacks. A good finding has survived their worst case, and stands."""
-        comparison, goal = self._comparison, self.metric.goal
+        comparison = self._comparison
+        goal = self.metric.goal
         if comparison.finding in GOOD:
             return None
-        for shortfall in sorted(comparison.shortfalls, key=lambda shortfall: -shortfall.gap):
-            hides_margin = shortfall.flattery(goal) > HIDDEN_MARGIN * comparison.allowed
-            hides_harm = shortfall.detraction(goal) > HIDDEN_MARGIN * comparison.allowed
-            if hides_margin or (shortfall.gap > VALUE_GAP and (shortfall.is_of_candidate or hides_harm)):
-                return Ruling("unfit", "shortfall", shortfall)
+        for missing in sorted(comparison.shortfalls, key=lambda missing: -missing.gap):
+            hides_margin = missing.flattery(goal) > HIDDEN_MARGIN * comparison.allowed
+            hides_harm = missing.detraction(goal) > HIDDEN_MARGIN * comparison.allowed
+            if hides_margin or (missing.gap > VALUE_GAP and (missing.is_of_candidate or hides_harm)):
+                return Ruling("unfit", "shortfall", missing)
         return None
 
     def _stopped_source(self) -> Ruling | None:
-        if self.seen.coverage.stop:
+        if self.stats.coverage.stop:
             return Ruling("unfit", "stopped_source")
-        silence = find_silence(self.metric, self.seen)
+        silence = find_silence(self.metric, self.stats)
         return Ruling("unfit", "stopped_source", silence=silence) if silence else None
 
     def _too_few(self) -> Ruling | None:
         has_enough = self._comparison.has_enough and self.circumstances.has_minimum_units
         return None if has_enough else Ruling("too_few", "too_few")
 
-    def _undecided(self) -> Ruling | None:
+    def _inconclusive(self) -> Ruling | None:
         if self._comparison.finding != "open":
             return None
-        is_diluted = self.standard.contrast < LEAST_CONTRAST or self._comparison.hidden > self._comparison.allowed
+        is_diluted = self.criteria.contrast < LEAST_CONTRAST or self._comparison.hidden > self._comparison.allowed
         return Ruling("open", "diluted") if is_diluted else self._with_dominant("open")
 
     def _refusals(self) -> Ruling | None:
-        """Rule on refused records: those that remain may flatter the candidate."""
+        """Rule on unequal refusals: the remaining records may be biased in the candidate's favour."""
         return Ruling("open", "refusals") if self.circumstances.has_unequal_refusals else None
 
-    def _weaker_without_some(self) -> Ruling | None:
+    def _not_robust(self) -> Ruling | None:
         """Rule on a good finding that rests on periods with an undeclared split, or on one unit or customer."""
         rulings = [Ruling(finding, "dominant", dominant=dominant) for dominant, finding in self._without_dominants]
-        if self.seen.declared is not None:
-            rulings.append(Ruling(compare(self.seen.declared, self.metric, self.standard).finding, "undeclared_split"))
+        if self.stats.declared is not None:
+            rulings.append(Ruling(compare(self.stats.declared, self.metric, self.criteria).finding, "undeclared_split"))
 
         weakest = min(rulings, key=lambda ruling: _FINDINGS.index(ruling.verdict), default=None)
         if weakest is None or _FINDINGS.index(weakest.verdict) >= _FINDINGS.index(self._comparison.finding):
@@ -195,10 +196,12 @@ class _Analysis:
 
     @cached_property
     def _comparison(self) -> Comparison:
-        return compare(self.pair, self.metric, self.standard)
+        return compare(self.pair, self.metric, self.criteria)
 
     @cached_property
     def _without_dominants(self) -> list[tuple[Dominant, Finding]]:
-        """The finding without each dominant unit or customer, where enough units remain for one."""
-        comparisons = ((each, compare(each.others, self.metric, self.standard)) for each in self.seen.dominants)
+        """The finding without each influential unit or customer, where enough units remain for a finding."""
+        comparisons = (
+            (dominant, compare(dominant.others, self.metric, self.criteria)) for dominant in self.stats.dominants
+        )
         return [(dominant, comparison.finding) for dominant, comparison in comparisons if comparison.has_enough]

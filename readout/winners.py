@@ -12,75 +12,100 @@ from readout.objections import Objection
 from readout.observed import ordered
 from readout.statistics import Interval
 
-_WINS: Final = ("expand", "make_default")
+_WINNING_STEPS: Final = ("expand", "make_default")
 
 
 class _Lead(NamedTuple):
     """By how much one candidate's improvement exceeds another's."""
 
     size: float
-    is_shown: bool
+    is_significant: bool
 
 
 def choose_winner(assessments: Sequence[Assessment], advice: Mapping[str, Advice]) -> dict[str, Advice]:
-    """Return the advice with one default at most: the winner that is ahead. It says whether its lead is shown."""
-    winners = [each for each in assessments if advice[each.names.candidate].step in _WINS]
-    if len(winners) < 2:  # noqa: PLR2004 - nothing to choose
-        return dict(advice)
+    """Return the advice, changed so that at most one candidate becomes the default.
 
-    metric = _telling_metric(winners)
-    leads = {
-        one.names: {other.names: _lead(one, other, metric) for other in winners if other is not one} for one in winners
-    }
-    by_lead = sorted(winners, key=lambda one: sum(lead.size < 0 for lead in leads[one.names].values()))
-    # A winner that was taken out of use is not brought back.
-    best = max(by_lead, key=lambda each: each.trial.calls.is_running.candidate)
-    others = [each for each in by_lead if each is not best]
-    chosen = dict(advice)
-    rivals = [each for each in others if leads[best.names][each.names].size >= 0]
-    if rivals:
-        second = rivals[0]
-        is_shown = all(leads[best.names][each.names].is_shown for each in rivals)
-        lead = best.objection(
-            "clear_lead" if is_shown else "unclear_lead", other=second.names.candidate, metric=metric.name
-        )
-        chosen[best.names.candidate] = _with_reason(best, advice, lead)
-
-    for other in (each for each in others if advice[each.names.candidate].step == "make_default"):
-        why = other.objection("runner_up", best=best.names.candidate, metric=metric.name)
-        if other not in rivals:
-            why = other.objection("stopped")
-        chosen[other.names.candidate] = _with_reason(other, advice, why)._replace(step="keep_control")
-    return chosen
-
-
-def _telling_metric(winners: Sequence[Assessment]) -> Metric | Ratio:
-    """Return the first metric on which any of them is better: the primary one, unless all are only as good on it."""
-    metrics = ordered(winners[0].contract)
-    return next(metric for metric in metrics if any(each.verdict(metric) == "better" for each in winners))
-
-
-def _lead(one: Assessment, other: Assessment, metric: Metric | Ratio) -> _Lead:
-    """Compare two candidates while both ran, or else over all their time, which shows nothing.
-
-    The test is conservative where they share control's units.
+    For example, A improves the primary metric by 5 points and B by 3, and both have the step `make_default`. A keeps
+    that step, with a reason that says whether its lead of 2 points is significant. B gets `keep_control`, as the
+    runner-up. If A no longer gets traffic, B is chosen instead. Candidates with the step `expand` all keep it.
     """
-    own, others = _improvement(one, metric, other), _improvement(other, metric, one)
-    if own and others:
-        behind, ahead = sorted((own, others), key=lambda each: each.estimate)
-        if ahead.estimate - behind.estimate > math.hypot(ahead.estimate - ahead.low, behind.high - behind.estimate):
-            return _Lead(own.estimate - others.estimate, is_shown=True)
-    own, others = _improvement(one, metric), _improvement(other, metric)
-    return _Lead((own.estimate if own else 0) - (others.estimate if others else 0), is_shown=False)
+    updated = dict(advice)
+    winners = [assessment for assessment in assessments if advice[assessment.names.candidate].step in _WINNING_STEPS]
+    if len(winners) <= 1:
+        return updated
+
+    metric = _choose_ranking_metric(winners)
+    ranking = sorted(winners, key=lambda winner: _count_defeats(winner, winners, metric))
+
+    # A winner that was taken out of use is not brought back.
+    running = [winner for winner in ranking if winner.trial.calls.is_running.candidate]
+    best = (running or ranking)[0]
+    best_name = best.names.candidate
+    ranking.remove(best)
+
+    leads = {}  # over the candidates that are behind the best candidate, in order of rank
+    for rival in ranking:
+        name = rival.names.candidate
+        lead = _measure_lead(best, rival, metric)
+        if lead.size >= 0:
+            leads[name] = lead
+            reason = rival.objection("runner_up", best=best_name, metric=metric.name)
+        else:
+            reason = rival.objection("stopped")
+
+        if advice[name].step == "make_default":
+            updated[name] = _add_reason(advice[name], rival, reason)._replace(step="keep_control")
+
+    if leads:
+        cause = "clear_lead" if all(lead.is_significant for lead in leads.values()) else "unclear_lead"
+        runner_up = next(iter(leads))
+        reason = best.objection(cause, other=runner_up, metric=metric.name)
+        updated[best_name] = _add_reason(advice[best_name], best, reason)
+    return updated
 
 
-def _improvement(assessment: Assessment, metric: Metric | Ratio, rival: Assessment | None = None) -> Interval | None:
-    seen = assessment.trial.metrics[metric.name]
-    pair = seen.alongside.get(rival.names.candidate, seen.overall) if rival else seen.overall
-    effect = compare(pair, metric, assessment.standard(metric)).effect
+def _choose_ranking_metric(winners: Sequence[Assessment]) -> Metric | Ratio:
+    """Return the first metric on which any winner is better: the primary metric, unless all are only as good."""
+    metrics = ordered(winners[0].contract)
+    return next(metric for metric in metrics if any(winner.verdict(metric) == "better" for winner in winners))
+
+
+def _count_defeats(candidate: Assessment, winners: Sequence[Assessment], metric: Metric | Ratio) -> int:
+    """Return how many other winners are ahead of a candidate."""
+    return sum(_measure_lead(candidate, rival, metric).size < 0 for rival in winners if rival is not candidate)
+
+
+def _measure_lead(candidate: Assessment, rival: Assessment, metric: Metric | Ratio) -> _Lead:
+    """Return the lead during the time in which both candidates ran, if that lead is significant.
+
+    Otherwise return the difference of their overall improvements, which never counts as significant.
+    """
+    gain = _improvement(candidate, metric, alongside=rival)
+    rival_gain = _improvement(rival, metric, alongside=candidate)
+    if gain and rival_gain and _differ_significantly(gain, rival_gain):
+        return _Lead(gain.estimate - rival_gain.estimate, is_significant=True)
+
+    gain = _improvement(candidate, metric)
+    rival_gain = _improvement(rival, metric)
+    estimate = gain.estimate if gain else 0
+    rival_estimate = rival_gain.estimate if rival_gain else 0
+    return _Lead(estimate - rival_estimate, is_significant=False)
+
+
+def _differ_significantly(first: Interval, second: Interval) -> bool:
+    """Compare two improvements as if they were independent. That is conservative if they share control's units."""
+    behind, ahead = sorted((first, second), key=lambda interval: interval.estimate)
+    margin_of_error = math.hypot(ahead.estimate - ahead.low, behind.high - behind.estimate)
+    return ahead.estimate - behind.estimate > margin_of_error
+
+
+def _improvement(candidate: Assessment, metric: Metric | Ratio, alongside: Assessment | None = None) -> Interval | None:
+    """Return a candidate's improvement over control: overall, or while it ran alongside another candidate."""
+    stats = candidate.trial.metrics[metric.name]
+    pair = stats.alongside.get(alongside.names.candidate, stats.overall) if alongside else stats.overall
+    effect = compare(pair, metric, candidate.standard(metric)).effect
     return effect.absolute.towards(metric.goal) if effect else None
 
 
-def _with_reason(assessment: Assessment, advice: Mapping[str, Advice], reason: Objection) -> Advice:
-    step, reasons = advice[assessment.names.candidate]
-    return Advice(step, [*reasons, *reasons_of(assessment, [reason])])
+def _add_reason(advice: Advice, candidate: Assessment, reason: Objection) -> Advice:
+    return Advice(advice.step, [*advice.reasons, *reasons_of(candidate, [reason])])

@@ -60,10 +60,10 @@ _NEVER: Final = datetime.max.replace(tzinfo=UTC)
 _OPEN: Final = ("open", "too_few")
 _UNDECIDED: Final[Sequence[NextStep]] = ("continue", "pause", "start_test", "resume", "keep_control")
 _HALTED: Final[Mapping[NextStep | None, str]] = {"keep_control": "not in this test", "resume": "only if resumed"}
-_WIDEST: Final = 0.5
-"""Of control: nobody would choose a wider margin, so none is suggested."""
-_FEW_POINTS: Final = 0.02
-"""Of a proportion: up to here, a margin in points says more than a share of control."""
+_MAX_SUGGESTED_MARGIN: Final = 0.5
+"""As a share of control's value. Nobody would choose a wider margin."""
+_MAX_MARGIN_IN_POINTS: Final = 0.02
+"""Up to this size, a proportion's margin is suggested in points rather than as a share of control."""
 
 
 def extent(readout: Readout) -> str:
@@ -71,7 +71,8 @@ def extent(readout: Readout) -> str:
     units = f"{sum(readout.units.values()):,} {unit_name(readout.unit)}"
     if not isinstance(readout, FullReadout):
         return units
-    first, last = day(readout.from_), day(readout.until)
+    first = day(readout.from_)
+    last = day(readout.until)
     return f"{units}, on {first}" if first == last else f"{units}, {first} to {last}"
 
 
@@ -90,7 +91,7 @@ def headline(readout: Readout) -> str:
     if any(_has_ended(readout, name) for name, step in readout.next_steps.items() if step == "continue"):
         return "Wait for the last values"
     text = f"Continue {_CONTINUED[readout.compared_state]}"
-    ready = _until(readout)
+    ready = _expected_decision_time(readout)
     return f"{text} until about {ahead(ready, readout.as_of)}" if ready and ready != _NEVER else text
 
 
@@ -104,23 +105,23 @@ def _without_comparison(readout: Readout) -> str:
 
 
 def summary(readout: Readout) -> str:
-    """Say why, in one paragraph."""
+    """Explain the next step in one paragraph."""
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
-        return " ".join([*reasons(readout), *_too_late(readout), *_offer_single_look(readout)])
-    fired = "A rollback rule has fired. " if any(each.recent for each in readout.signals) else ""
+        return " ".join([*reasons(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)])
+    fired = "A rollback rule has fired. " if any(signal.recent for signal in readout.signals) else ""
     return fired + (readout.missing or "")
 
 
 def brief(readout: Readout) -> str:
-    """Say why, in one sentence."""
+    """Explain the next step in one sentence."""
     sentences = reasons(readout) if isinstance(readout, FullReadout) and not is_guessed(readout) else []
     return sentences[0] if sentences else summary(readout)
 
 
 def of_signal(readout: Readout, signal: SignalRow) -> str:
-    """Say what a signal reports. Its figures are left out where the reasons have those of the same rule."""
+    """Describe a signal. Its figures are left out if the readout's reasons already have figures for the same rule."""
     harms = readout.harms if isinstance(readout, FullReadout) else ()
     if any((harm.kind, harm.value, harm.variation) == ("threshold", signal.rule, signal.variation) for harm in harms):
         return f"{signal.variation} crossed the threshold of {signal.rule}"
@@ -128,7 +129,7 @@ def of_signal(readout: Readout, signal: SignalRow) -> str:
 
 
 def recent_signals(readout: Readout) -> list[tuple[str, SignalRow]]:
-    """Return what the recent signals report. Of those that report the same, the first stands for all."""
+    """Return the recent signals with their descriptions, keeping the first signal for each distinct description."""
     signals: dict[str, SignalRow] = {}
     for signal in readout.signals:
         if signal.recent:
@@ -174,18 +175,20 @@ def advice(readout: Readout) -> tuple[str, list[Advice]]:
         return summary(readout), []
     runners_up = {reason.variation for reason in readout.reasons if reason.rule == "runner_up"}
     no_step = "undecided" if readout.imported else "offline"
-    rows = [
-        Advice(name, "runner_up" if name in runners_up else step or no_step, " ".join(of_variation(readout, name)))
-        for name, step in readout.next_steps.items()
-    ]
-    return " ".join([*of_test(readout), *_too_late(readout), *_offer_single_look(readout)]), rows if any(
-        each.why for each in rows
-    ) else []
+    rows = []
+    for name, step in readout.next_steps.items():
+        shown_step = "runner_up" if name in runners_up else step or no_step
+        rows.append(Advice(name, shown_step, " ".join(of_variation(readout, name))))
+
+    explanation = " ".join([*of_test(readout), *_warn_of_decision_date(readout), *_offer_single_look(readout)])
+    has_specific_reasons = any(row.why for row in rows)
+    return explanation, rows if has_specific_reasons else []
 
 
-def _too_late(readout: FullReadout) -> list[str]:
-    """Warn if a test that continues will not have its answer when it is to be decided on."""
-    date, ready = readout.decision.date, _until(readout)
+def _warn_of_decision_date(readout: FullReadout) -> list[str]:
+    """Warn if a running test will not have its answer by the decision date."""
+    date = readout.decision.date
+    ready = _expected_decision_time(readout)
     if readout.proposal != "continue" or date is None or any(reason.rule == "ended" for reason in readout.reasons):
         return []
     if date < readout.as_of.date():
@@ -199,14 +202,14 @@ def _has_ended(readout: FullReadout, variation: str) -> bool:
     return any(reason.rule == "ended" and reason.variation == variation for reason in readout.reasons)
 
 
-def _until(readout: FullReadout) -> datetime | None:
-    """Return when all will be known that a decision waits for; the end of time if that is not foreseeable.
+def _expected_decision_time(readout: FullReadout) -> datetime | None:
+    """Return when the test will have enough data for a decision; `_NEVER` if that is not foreseeable.
 
-    None if it waits for nothing, or for something else than more units.
+    Return None if the decision is not waiting for more units.
     """
     if readout.compared_state != "ab" or any(proof.status != "shown" for proof in readout.proofs):
         return None
-    times = [row.ready_at or _NEVER for row in _undecided(readout, _OPEN)]
+    times = [row.ready_at or _NEVER for row in _undecided_rows(readout, _OPEN)]
     times += [readout.needed.ready_at or _NEVER] if readout.needed else []
     times += [readout.runs_until] if readout.runs_until else []
     return max(times, default=None)
@@ -225,8 +228,9 @@ class Unknown(NamedTuple):
 
 def unknowns(readout: FullReadout) -> Iterator[Unknown]:
     """Yield the metrics that a decision waits for, each once."""
-    for row in _worst(readout, _OPEN):
-        could_be, allowed = _worse(row, row.could_lose), _worse(row, row.allowed.amount)
+    for row in _worst_row_per_metric(readout, _OPEN):
+        could_be = _format_worsened_value(row, row.could_lose)
+        allowed = _format_worsened_value(row, row.allowed.amount)
         if could_be == allowed and row.could_lose is not None:  # it is worse, but not in these digits
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
         yield Unknown(row, could_be, allowed, _why_not_in_test(readout, row) or _when_known(readout, row))
@@ -261,45 +265,54 @@ def unknowns_title(readout: FullReadout) -> str:
 
 
 def margins(readout: FullReadout) -> list[str]:
-    """Say what counts where the flag file names no margin, and which would hold today."""
-    rows = [row for row in _worst(readout, (*_OPEN, "worse")) if row.margin_is_default and row.role == "guardrail"]
+    """Explain the default margin, and suggest the smallest margins that the metrics would meet today."""
+    rows = [
+        row
+        for row in _worst_row_per_metric(readout, (*_OPEN, "worse"))
+        if row.margin_is_default and row.role == "guardrail"
+    ]
     if not rows:
         return []
-    found = [f"{row.name} {margin}" for row in rows if (margin := _holding(row))]
+    suggestions = [f"{row.name} {margin}" for row in rows if (margin := _suggest_margin(row))]
     default = "Where the flag file names no margin, a metric may be 10% worse, but only while no harm is shown."
-    return [default, *([f"The smallest margins that hold today: {listed(found)}."] if found else [])]
+    return [default, *([f"The smallest margins that hold today: {listed(suggestions)}."] if suggestions else [])]
 
 
-def _holding(row: MetricRow) -> Margin | None:
+def _suggest_margin(row: MetricRow) -> Margin | None:
     """Return the smallest margin that the metric would be within today, unless nobody would choose it."""
     if row.could_lose is None or row.low is None or row.high is None or row.could_lose <= 0:
         return None
-    control, is_relative = abs(row.control_value or 0), row.allowed.is_relative
+    control = abs(row.control_value or 0)
+    is_relative = row.allowed.is_relative
     worst = max(row.high if row.goal == "decrease" else -row.low, row.could_lose * (control if is_relative else 1))
-    in_points = row.kind == "proportion" and worst <= _FEW_POINTS
-    if control and worst > _WIDEST * control and not in_points:
+    in_points = row.kind == "proportion" and worst <= _MAX_MARGIN_IN_POINTS
+    if control and worst > _MAX_SUGGESTED_MARGIN * control and not in_points:
         return None
     value = worst if in_points or not is_relative else row.could_lose
-    step = 10.0 ** (math.floor(math.log10(value)) - 1)  # two digits, and no smaller
+    step = 10.0 ** (math.floor(math.log10(value)) - 1)  # to round up to two significant digits
     return Margin(float(f"{math.ceil(value / step) * step:.2g}"), is_relative and not in_points)
 
 
-def _worst(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
+def _worst_row_per_metric(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
     """Yield each metric with one of these verdicts for the variation for which it could be worst."""
-    for _, rows in groupby(_undecided(readout, verdicts), key=lambda row: row.name):
+    for _, rows in groupby(_undecided_rows(readout, verdicts), key=lambda row: row.name):
         yield max(rows, key=lambda row: math.inf if row.could_lose is None else row.could_lose)
 
 
-def _undecided(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
+def _undecided_rows(readout: FullReadout, verdicts: tuple[str, ...]) -> Iterator[MetricRow]:
     """Yield the metrics with one of these verdicts that count for a decision and could be worse than is allowed."""
     for row in readout.metrics:
         is_undecided = readout.next_steps[row.variation] in _UNDECIDED
-        counts = row.role != "other" and is_undecided and readout.compared_state != "internal"
-        if counts and row.verdict in verdicts and (row.could_lose is None or row.could_lose >= row.allowed.amount):
+        affects_decision = row.role != "other" and is_undecided and readout.compared_state != "internal"
+        if (
+            affects_decision
+            and row.verdict in verdicts
+            and (row.could_lose is None or row.could_lose >= row.allowed.amount)
+        ):
             yield row
 
 
-def _worse(row: MetricRow, change: float | None) -> str:
+def _format_worsened_value(row: MetricRow, change: float | None) -> str:
     """Return control's value, made worse by a change in the unit of the margin."""
     if row.control_value is None or change is None:
         return "–"
@@ -321,43 +334,46 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
     return VERDICTS[row.verdict]
 
 
-def units(of: int, known: float) -> str:
-    """Return how many units a value rests on, and of how many if some have none."""
-    with_value = round(of * known)
-    return f"{of:,}" if with_value == of else f"{with_value:,} of {of:,}"
+def units(total: int, known: float) -> str:
+    """Return the number of units with a value, as in "900", or "850 of 900" if some units have none."""
+    with_value = round(total * known)
+    return f"{total:,}" if with_value == total else f"{with_value:,} of {total:,}"
 
 
 def own_control(row: MetricRow, shown: MetricRow) -> str:
-    """Return a variation's value of control if it is not the one shown, as when it ran at other times; else nothing."""
-    own = measured(row.control_value, row)
-    return "" if own == measured(shown.control_value, shown) else f"against {own}"
+    """Return control's value for this row if it differs from the `shown` row, as when candidates ran at other times."""
+    control_value = measured(row.control_value, row)
+    return "" if control_value == measured(shown.control_value, shown) else f"against {control_value}"
 
 
 def notes(row: MetricRow) -> str:
-    """Say what a reader should know of a metric besides its figures; often nothing."""
-    found = [
-        _ROLES.get(row.role),
-        f"by {row.unit}" if row.unit else None,
-        f"after {duration(row.window * 1_000_000)}" if row.window > _DAY_S and not row.is_provisional else None,
-        "final analysis" if row.is_final else None,
-        f"{row.uncovered_units:,} units not covered" if row.uncovered_units else None,
-        "chosen after the start" if row.chosen_later else None,
-    ]
-    return ", ".join(filter(None, found))
+    """Return short notes on a metric, such as its role and its unit. The text is often empty."""
+    parts = [_ROLES[row.role]] if row.role in _ROLES else []
+    if row.unit:
+        parts.append(f"by {row.unit}")
+    if row.window > _DAY_S and not row.is_provisional:
+        parts.append(f"after {duration(row.window * 1_000_000)}")
+    if row.is_final:
+        parts.append("final analysis")
+    if row.uncovered_units:
+        parts.append(f"{row.uncovered_units:,} units not covered")
+    if row.chosen_later:
+        parts.append("chosen after the start")
+    return ", ".join(parts)
 
 
 def traces(readout: FullReadout) -> Iterator[tuple[MetricRow, list[TraceRow]]]:
-    """Yield each metric that has traces, with these."""
+    """Yield the row and the traces of each metric that has traces."""
     rows = {row.name: row for row in readout.metrics}
-    for name, own in groupby(() if is_guessed(readout) else readout.traces, key=lambda trace: trace.metric):
-        yield rows[name], [*own]
+    for name, metric_traces in groupby(() if is_guessed(readout) else readout.traces, key=lambda trace: trace.metric):
+        yield rows[name], [*metric_traces]
 
 
 def how_chosen(readout: FullReadout, row: MetricRow) -> str:
     """Say how the traces of a metric were chosen."""
     end = "highest" if row.goal == "decrease" else "lowest"
-    what = "numerator" if row.kind == "ratio" else "value"
-    return f"The newest traced {unit_name(row.unit or readout.unit)} with the {end} {what}s; not a random sample."
+    quantity = "numerator" if row.kind == "ratio" else "value"
+    return f"The newest traced {unit_name(row.unit or readout.unit)} with the {end} {quantity}s; not a random sample."
 
 
 def of_trace(trace: TraceRow, row: MetricRow) -> str:
@@ -372,14 +388,14 @@ def of_trace(trace: TraceRow, row: MetricRow) -> str:
 def remarks(readout: Readout) -> list[str]:
     """Say what a reader should know about the units that count: what is left out, corrected or missing."""
     corrections = [
-        f"Edited afterwards, around {moment(each.at)} UTC, with effect on the past. {each.text}."
-        for each in readout.timeline.milestones
-        if each.kind == "correction"
+        f"Edited afterwards, around {moment(milestone.at)} UTC, with effect on the past. {milestone.text}."
+        for milestone in readout.timeline.milestones
+        if milestone.kind == "correction"
     ]
     if not isinstance(readout, FullReadout):
         return [*readout.notes, *corrections]
 
-    unread: dict[str, dict[str, None]] = {}  # the proofs name those of deciding metrics
+    unread: dict[str, dict[str, None]] = {}  # the proofs already report the problems of deciding metrics
     for row in readout.metrics:
         if row.problem and row.role == "other":
             unread.setdefault(row.problem, {})[label(row.name).lower()] = None

@@ -1,1 +1,4 @@
-"""The offline gate: whether a candidate is good enough on evaluation cases to get any traffic."""
+"""The offline gate: decides from evaluation cases whether a candidate is good enough to get any traffic.
+
+Start with `results.judge`. It compares each score in `scores`, with the confidence intervals of `intervals`.
+"""

@@ -28,7 +28,7 @@ def first_step(contract: Contract, observed: Observed) -> FirstStep:
     ]
     if early:
         fix = "Stop that traffic in the flag service. If it is intended, add its state to the flag file."
-        return FirstStep({each.variation: "pause" for each in early}, " ".join([*map(_describe, early), fix]))
+        return FirstStep({traffic.variation: "pause" for traffic in early}, " ".join([*map(_describe, early), fix]))
 
     if contract.offline_gate and not observed.gates:
         return FirstStep(
@@ -39,7 +39,11 @@ def first_step(contract: Contract, observed: Observed) -> FirstStep:
 
 
 def describe_past(contract: Contract, observed: Observed) -> Iterator[str]:
-    """Say of a release that is live what it skipped. Without a first `offline` state, early traffic is a restart."""
+    """Describe what a live release has skipped: the gate, or the wait for its first live state.
+
+    Early traffic is reported only if the first state is `offline`. Otherwise it belongs to an earlier start of the
+    test.
+    """
     if to_microseconds(observed.as_of) < contract.live_since:
         return
     if contract.states and contract.states[0][0] == "offline":

@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-TAIL: Final = 0.025
-"""The probability that the truth is beyond one end."""
+TAIL_PROBABILITY: Final = 0.025
+"""The probability that the true difference is beyond one end of the interval."""
 
 _DRAWS: Final = 4_000
-_CASES_AT_ONCE: Final = 200
+_CASES_PER_BATCH: Final = 200
 
 Pairs = npt.NDArray[np.float64]
 """A row for each case: the value of control, and that of the candidate."""
@@ -35,20 +35,23 @@ def change_of(pairs: Pairs) -> Change:
 
 
 def bound(pairs: Pairs, extreme: tuple[float, float], *, copies: float = 1) -> Change:
-    """Return the end of the interval on the side of the `extreme` pair; `copies` pretends more cases like these."""
+    """Return the end of the interval on the side of the `extreme` pair.
+
+    For planning, each case can count as several `copies`.
+    """
     rng = np.random.default_rng(0)  # the same results always get the same verdict
     distinct, counts = np.unique(pairs, axis=0, return_counts=True)
 
     total = rng.standard_exponential(_DRAWS)
     sums = np.outer(total, extreme)
-    for first in range(0, len(distinct), _CASES_AT_ONCE):
-        some = slice(first, first + _CASES_AT_ONCE)
-        weights = rng.standard_gamma(copies * counts[some], (_DRAWS, len(counts[some])))
-        sums += weights @ distinct[some]
+    for first in range(0, len(distinct), _CASES_PER_BATCH):
+        batch = slice(first, first + _CASES_PER_BATCH)
+        weights = rng.standard_gamma(copies * counts[batch], (_DRAWS, len(counts[batch])))
+        sums += weights @ distinct[batch]
         total += weights.sum(axis=1)
 
     control, candidate = sums.T / total
     with np.errstate(divide="ignore", invalid="ignore"):
         changes = [candidate - control, (candidate - control) / np.abs(control)]
-    share = TAIL if extreme[1] < extreme[0] else 1 - TAIL
+    share = TAIL_PROBABILITY if extreme[1] < extreme[0] else 1 - TAIL_PROBABILITY
     return Change(*np.quantile(changes, share, axis=1, method="nearest").tolist())

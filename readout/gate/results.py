@@ -1,4 +1,4 @@
-"""The result of a candidate's gate: how it is made, kept in the lake, and when it no longer holds."""
+"""Computes the result of a candidate's gate, stores it in the lake, and detects when it is outdated."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -19,12 +19,16 @@ from sinks.storage import Storage
 GATES: Final = "gates"
 
 Evaluation = Mapping[str, Mapping[str, Results]]
-"""By variation and score."""
+"""The results of an evaluation run, by variation and score."""
 
 
 def judge(contract: Contract, evaluation: Evaluation, control: str, candidate: str, now: datetime) -> GateResult:
-    """Judge a candidate. All scores must pass, so their number needs no correction of the error rate."""
-    rows, worst_cases = [], []
+    """Judge a candidate.
+
+    All scores must pass (an intersection-union test), so no multiple-testing correction is needed.
+    """
+    rows = []
+    worst_cases = []
     for name, gate in contract.offline_gate.items():
         score = PairedScore(gate, evaluation[control][name], evaluation[candidate][name])
         rows.append(score.row(name, candidate))
@@ -46,7 +50,7 @@ def record_result(storage: Storage, result: GateResult) -> None:
 
 
 def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
-    """Return each candidate's newest result that holds for the flag file; or else its newest, as `outdated`."""
+    """Return each candidate's newest result that matches the flag file, or else its newest result as `outdated`."""
     current: dict[str, GateResult] = {}
     outdated: dict[str, GateResult] = {}
     names = storage.list(directory_of(contract.flag_key)) if contract.offline_gate else []
@@ -59,7 +63,7 @@ def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
             ) from None
         if result.flag_key != contract.flag_key or result.variation not in contract.variations:
             continue
-        if _holds(result, contract):
+        if _is_current(result, contract):
             current.setdefault(result.variation, result)
         else:
             outdated.setdefault(result.variation, replace(result, status="outdated"))
@@ -68,8 +72,8 @@ def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
     return [result for _, result in sorted((outdated | current).items())]
 
 
-def _holds(result: GateResult, contract: Contract) -> bool:
-    """Return whether the routes, the scores and their margins are still those that were judged."""
+def _is_current(result: GateResult, contract: Contract) -> bool:
+    """Return whether the routes, the scores and their margins are unchanged since the result."""
     routes = {name: contract.variations[name].parts for name in (contract.control, result.variation) if name}
     gate = {name: (score.goal, str(score.margin)) for name, score in contract.offline_gate.items()}
     return result.routes == routes and gate == {row.name: (row.goal, row.margin) for row in result.scores}

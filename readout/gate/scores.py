@@ -17,12 +17,16 @@ from readout.result import CaseRow, ScoreRow, Verdict
 Results = Mapping[str, Sequence[float | None]]
 """By case: one variation's value in each repeat; None after an error."""
 
-_WORST_CASES: Final = 5
-_GROWTH: Final = [1.1**step for step in range(1, 74)]  # up to a thousand times the cases
+_MAX_WORST_CASES: Final = 5
+_GROWTH_FACTORS: Final = [1.1**step for step in range(1, 74)]  # up to a thousand times the cases
 
 
 class PairedScore:
-    """A missing result counts against a pass. It never shows that the candidate is worse."""
+    """A paired non-inferiority test of one score.
+
+    A missing result is replaced by its worst case when testing for a pass, and by its best case when testing for harm.
+    So errors can prevent a pass, but never show that the candidate is worse.
+    """
 
     def __init__(self, gate: GateScore, control: Results, candidate: Results) -> None:
         self._gate = gate
@@ -30,35 +34,34 @@ class PairedScore:
         self._cases = sorted({*control, *candidate})
         self._sign = 1 if gate.goal == "increase" else -1
 
-        values = {
-            value for each in self._results for repeats in each.values() for value in repeats if value is not None
-        }
+        all_repeats = [*control.values(), *candidate.values()]
+        values = {value for repeats in all_repeats for value in repeats if value is not None}
         self._is_proportion = values <= {0, 1}
         scale = {0.0, 1.0} if self._is_proportion else {0.0, *values}
         self._worst, self._best = (min(scale), max(scale))[:: self._sign]
 
-        self._known = self._pairs(math.nan, math.nan)
-        self._against = self._pairs(self._best, self._worst)
-        self._at_worst = bound(self._against, (self._best, self._worst))
+        self._observed_pairs = self._pairs(math.nan, math.nan)
+        self._pessimistic_pairs = self._pairs(self._best, self._worst)
+        self._worst_limit = bound(self._pessimistic_pairs, (self._best, self._worst))
 
     @property
     def passes(self) -> bool:
-        return self._sign * self._at_worst.absolute > 0 or self._is_within_margin(self._at_worst)
+        return self._sign * self._worst_limit.absolute > 0 or self._is_within_margin(self._worst_limit)
 
     @property
     def verdict(self) -> Verdict:
         if self.passes:
-            return "better" if self._sign * self._at_worst.absolute > 0 else "as_good"
-        is_harm_shown = self._sign * self._at_best.absolute < 0
+            return "better" if self._sign * self._worst_limit.absolute > 0 else "as_good"
+        is_harm_shown = self._sign * self._best_limit.absolute < 0
         if is_harm_shown and not self._is_within_margin(change_of(self._pairs(self._worst, self._best))):
             return "worse"
         return "open"
 
     def row(self, name: str, variation: str) -> ScoreRow:
-        low, high = sorted([self._at_worst, self._at_best])
-        estimate = change_of(self._against)
-        control_value, value = self._against.mean(axis=0).tolist()
-        control_known, known = np.isfinite(self._known).mean(axis=0).tolist()
+        low, high = sorted([self._worst_limit, self._best_limit])
+        estimate = change_of(self._pessimistic_pairs)
+        control_value, value = self._pessimistic_pairs.mean(axis=0).tolist()
+        control_known, known = np.isfinite(self._observed_pairs).mean(axis=0).tolist()
         return ScoreRow(
             name=name,
             role="guardrail",
@@ -80,23 +83,31 @@ class PairedScore:
             units=len(self._cases),
             control_known=control_known,
             known=known,
-            incomplete_cases=len(self._cases) - len(self._complete()),
+            incomplete_cases=len(self._cases) - len(self._complete_pairs()),
             cases_needed=self._count_cases_needed() if self.verdict == "open" else None,
         )
 
     def worst_cases(self, name: str) -> list[CaseRow]:
         """Return the cases in which the candidate has lost most."""
-        losses = self._sign * (self._against[:, 0] - self._against[:, 1])
-        worst = np.argsort(-losses, kind="stable")[:_WORST_CASES]
-        return [CaseRow(name, self._cases[at], *map(finite, self._known[at])) for at in worst if losses[at] > 0]
+        losses = self._sign * (self._pessimistic_pairs[:, 0] - self._pessimistic_pairs[:, 1])
+        worst = np.argsort(-losses, kind="stable")[:_MAX_WORST_CASES]
+        return [
+            CaseRow(name, self._cases[index], *map(finite, self._observed_pairs[index]))
+            for index in worst
+            if losses[index] > 0
+        ]
 
     @cached_property
-    def _at_best(self) -> Change:
+    def _best_limit(self) -> Change:
         return bound(self._pairs(self._worst, self._best), (self._worst, self._best))
 
     def _count_cases_needed(self) -> int | None:
-        """Return how many complete cases like these would pass. A gain, or a loss beyond the margin, may be chance."""
-        pairs = self._complete()
+        """Return how many similar, complete cases would be needed to pass.
+
+        An observed gain, or a loss beyond the margin, may be chance, so the estimate assumes no difference in those
+        cases.
+        """
+        pairs = self._complete_pairs()
         if not len(pairs):
             return None
         estimate = change_of(pairs)
@@ -106,21 +117,26 @@ class PairedScore:
         def passes(copies: float) -> bool:
             return self._is_within_margin(bound(pairs, (self._best, self._worst), copies=copies))
 
-        step = bisect_left(_GROWTH, True, key=passes)  # noqa: FBT003 - the value to find
-        return math.ceil(_GROWTH[step] * len(pairs)) if step < len(_GROWTH) else None
+        step = bisect_left(_GROWTH_FACTORS, True, key=passes)  # noqa: FBT003 - the value to find
+        return math.ceil(_GROWTH_FACTORS[step] * len(pairs)) if step < len(_GROWTH_FACTORS) else None
 
     def _is_within_margin(self, change: Change) -> bool:
         margin = self._gate.margin
         return self._sign * (change.relative if margin.is_relative else change.absolute) > -margin.amount
 
-    def _complete(self) -> Pairs:
-        complete: Pairs = self._known[np.isfinite(self._known).all(axis=1)]
+    def _complete_pairs(self) -> Pairs:
+        complete: Pairs = self._observed_pairs[np.isfinite(self._observed_pairs).all(axis=1)]
         return complete
 
-    def _pairs(self, *in_place_of_missing: float) -> Pairs:
-        """Return the mean of each case's repeats, with these values for what control and the candidate lack."""
+    def _pairs(self, control_default: float, candidate_default: float) -> Pairs:
+        """Return the mean of each case's repeats, with these defaults for missing results."""
         columns = []
-        for results, missing in zip(self._results, in_place_of_missing, strict=True):
-            cases = (results.get(case) or [None] for case in self._cases)
-            columns.append([fmean([missing if value is None else value for value in repeats]) for repeats in cases])
+        for results, default in zip(self._results, (control_default, candidate_default), strict=True):
+            columns.append([_mean_of_repeats(results.get(case), default) for case in self._cases])
         return np.column_stack(columns)
+
+
+def _mean_of_repeats(repeats: Sequence[float | None] | None, default: float) -> float:
+    if not repeats:
+        return default
+    return fmean([default if value is None else value for value in repeats])

@@ -20,7 +20,7 @@ def headline(result: GateResult) -> str:
 
 
 def summary(result: GateResult) -> str:
-    """Say why, and what to do."""
+    """Explain the result, and say what to do next."""
     match result.status:
         case "outdated":
             return "A route or the gate has changed since. Evaluate again, and run evidence gate --record."

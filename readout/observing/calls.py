@@ -1,4 +1,4 @@
-"""What became of a cohort's calls: which routes they ran, whether they were answered, and whether they go on."""
+"""Summarises a cohort's calls: which routes they ran, whether they were answered, and whether traffic continues."""
 
 from collections.abc import Mapping, Sequence
 
@@ -20,21 +20,29 @@ from unit_metrics.unit_values.requests import shares_of_requests
 
 
 def read_calls(population: Population, cohort: Cohort, dominance: Dominance, recent: Mapping[str, Cohort]) -> Calls:
-    """Return the calls of the compared phase, and of recent traffic; its shortest scope is first."""
-    group, weights = cohort.groups.candidate, cohort.request_weights.candidate
+    """Summarise the calls of the compared phase and of recent traffic. `recent` has its shortest scope first."""
+    group = cohort.groups.candidate
+    weights = cohort.request_weights.candidate
     rates = {
         "fallback": sample_of(units_with_fallback(group), weights),
         "failure": sample_of(requests_with(group, "failures"), weights),
         "unanswered": sample_of(requests_with(group, "unanswered"), weights),
     }
-    unanswered = _unanswered(cohort)
-    unanswered_lately = {scope: _unanswered(own).pair() for scope, own in recent.items() if own.is_concurrent}
+    unanswered = _unanswered_sampler(cohort)
+    unanswered_lately = {
+        scope: _unanswered_sampler(recent_cohort).pair()
+        for scope, recent_cohort in recent.items()
+        if recent_cohort.is_concurrent
+    }
 
     last_day = next(iter(recent.values()))
     ran_lately = _ran_own_route(last_day)[last_day.groups.candidate["calls"] > 0]
     own_route_lately = mean_share(ran_lately, np.ones(len(ran_lately))) if len(ran_lately) >= ROUTE_SAMPLE else 1.0
     latest = population.cohort(cohort.names.candidate, LATEST).groups
-    stops = zip(cohort.names, cohort.stops, strict=True)
+    stops_by_name = zip(cohort.names, cohort.stops, strict=True)
+    is_running = Both(*(_is_running(population, name, stops) for name, stops in stops_by_name))
+    retried = Both(*(float(group["retries"].sum() / max(group["attempts"].sum(), 1)) for group in cohort.groups))
+
     return Calls(
         unanswered=MetricSeen(unanswered.pair(), recent=unanswered_lately, dominants=dominance.of_units(unanswered)),
         rates=rates,
@@ -43,16 +51,16 @@ def read_calls(population: Population, cohort: Cohort, dominance: Dominance, rec
         own_route_lately=own_route_lately,
         latest_unanswered=Both(*(_share_of_calls(group, "unanswered") for group in latest)),
         latest_fallbacks=_share_of_calls(latest.candidate, "fallbacks"),
-        is_running=Both(*(_is_running(population, name, own) for name, own in stops)),
+        is_running=is_running,
         quiet_days=Both(*(_quiet_days(population, name) for name in cohort.names)),
-        unreported=_unreported(population, cohort.names.candidate),
-        retried=Both(*(float(own["retries"].sum() / max(own["attempts"].sum(), 1)) for own in cohort.groups)),
+        unreported=_share_without_route(population, cohort.names.candidate),
+        retried=retried,
         difference=read_difference(population, cohort.names.candidate),
     )
 
 
 def requests_with(group: Group, counted: str) -> Values:
-    """Return a share of each unit's requests, such as the failure rate."""
+    """Return the share of each unit's requests that the column `counted` counts, such as `failures`."""
     shares = shares_of_requests(group[counted], group["calls"])
     return Values(group["calls"] > 0, shares > 0, shares)
 
@@ -61,7 +69,7 @@ def units_with_fallback(group: Group) -> Values:
     return Values(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
 
 
-def _unreported(population: Population, variation: str) -> float:
+def _share_without_route(population: Population, variation: str) -> float:
     """Return the share of a variation's calls in the compared phase that say nothing of what ran."""
     traffic = population.history.traffic
     is_compared = population.traffic_of(variation)
@@ -84,7 +92,7 @@ def mean_share(percentages: Percentages, weights: Floats, is_counted: Booleans |
     return round(float(np.average(percentages, weights=weights)) / 100, 9) if weights.any() else 0.0
 
 
-def _unanswered(cohort: Cohort) -> Sampler:
+def _unanswered_sampler(cohort: Cohort) -> Sampler:
     """Return the share of each unit's calls that failed or were cancelled."""
     return Sampler(cohort, Both(*(requests_with(group, "unanswered") for group in cohort.groups)))
 
@@ -101,14 +109,14 @@ def _is_running(population: Population, variation: str, stops: Sequence[Span]) -
 
 
 def _quiet_days(population: Population, variation: str) -> int:
-    """Return for how many whole days nothing has run a variation's route, under whichever name."""
-    traffic, routes = population.history.traffic, population.history.contract.variations
+    """Return for how many whole days no call has run a variation's route, whichever variation it was assigned."""
+    traffic = population.history.traffic
+    routes = population.history.contract.variations
 
-    def runs_route(named: str, ran: tuple[str, str, str, str]) -> bool:
-        accepting = [name for name, route in routes.items() if not route.drift(*ran)]
-        return variation in accepting if accepting and named not in accepting else named == variation
+    def runs_route(assigned: str, report: tuple[str, str, str, str]) -> bool:
+        accepting = [name for name, route in routes.items() if not route.drift(*report)]
+        return variation in accepting if accepting and assigned not in accepting else assigned == variation
 
-    used = traffic.extent(traffic.variation.paired(traffic.route).where(runs_route)) or traffic.extent(
-        traffic.calls > 0
-    )
+    ran_route = traffic.variation.paired(traffic.route).where(runs_route)
+    used = traffic.extent(ran_route) or traffic.extent(traffic.calls > 0)
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0

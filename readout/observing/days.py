@@ -12,60 +12,67 @@ from sinks.formats.arrays import Integers, is_first
 from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.traffic import Span
 
-_HOURS: Final = DAY // HOUR
+_HOURS_PER_DAY: Final = DAY // HOUR
 
 
 def days_with_values(sampler: Sampler, phase: Span) -> float:
-    """Return the days with units that have a value, and the nights, weekends and holidays between them.
+    """Return the days with units that have a value, including the nights, weekends and holidays between them.
 
-    `phase` is the time in which such units could have entered. Time in which units entered, and none of them has a
-    value, does not count. Time in which only earlier units return to both variations does.
+    `phase` is the time in which such units could have entered. An hour does not count if units entered in it, but none
+    of them has a value. An hour does count if both variations had only returning units in it. For example, a product
+    that is used from 9 to 17 on weekdays still gains seven days per week.
     """
     cohort = sampler.cohort
-    entered = _hours(group.entered_at for group in cohort.groups)
-    valued = _hours(
+    entry_hours = _distinct_hours(group.entered_at for group in cohort.groups)
+    hours_with_values = _distinct_hours(
         group.entered_at[values.is_due & (weights > 0)]
         for group, weights, values in zip(cohort.groups, cohort.weights, sampler.values, strict=True)
     )
-    if len(valued) < 2:  # noqa: PLR2004 - no length
+    if len(hours_with_values) < 2:  # noqa: PLR2004 - no length
         return 0.0
 
-    running = _hours_of_both(cohort)
-    running = running[(running > valued[0]) & (running < phase.until // HOUR)]
-    last_entry = entered[np.searchsorted(entered, running, "right") - 1]
-    valued = np.union1d(valued, running[np.isin(last_entry, valued)])
-    usual = min(float(np.median(np.diff(valued))), _HOURS)
+    active_hours = _hours_of_both(cohort)
+    active_hours = active_hours[(active_hours > hours_with_values[0]) & (active_hours < phase.until // HOUR)]
+    last_entry = entry_hours[np.searchsorted(entry_hours, active_hours, "right") - 1]
+    hours_with_values = np.union1d(hours_with_values, active_hours[np.isin(last_entry, hours_with_values)])
+    usual_step = min(float(np.median(np.diff(hours_with_values))), _HOURS_PER_DAY)
 
-    hours = np.unique(np.concatenate([valued, *_idle_hours(np.union1d(entered, running), phase, valued)]))
+    hours = np.unique(
+        np.concatenate(
+            [hours_with_values, *_idle_hours(np.union1d(entry_hours, active_hours), phase, hours_with_values)]
+        )
+    )
     for outage in cohort.history.during(["offline"]):
-        hours = hours[~outage.contains(hours * HOUR) | np.isin(hours, valued[[0, -1]])]
+        hours = hours[~outage.contains(hours * HOUR) | np.isin(hours, hours_with_values[[0, -1]])]
     steps = np.diff(hours)
-    last_step = max(valued[-1] + usual - hours[-1], 1)
-    return float(np.where(steps <= _HOURS, steps, usual).sum() + last_step) / _HOURS
+    last_step = max(hours_with_values[-1] + usual_step - hours[-1], 1)
+    return float(np.where(steps <= _HOURS_PER_DAY, steps, usual_step).sum() + last_step) / _HOURS_PER_DAY
 
 
-def _hours(times: Iterable[Integers]) -> Integers:
-    """Return the hours since 1970 that have any of these times. It is fast for ascending ones."""
-    hours = [each // HOUR for each in times]
-    return np.unique(np.concatenate([each[is_first(each)] for each in hours]))
+def _distinct_hours(times: Iterable[Integers]) -> Integers:
+    """Return the hours since 1970 that contain any of these times. This is fast for ascending times."""
+    hours = [array // HOUR for array in times]
+    return np.unique(np.concatenate([array[is_first(array)] for array in hours]))
 
 
 def _hours_of_both(cohort: Cohort) -> Integers:
-    """Return the hours in which both variations had calls. An uptime probe is in only one."""
+    """Return the hours in which both variations had calls. That ignores an uptime probe, which has one variation."""
     traffic = cohort.history.traffic
-    control, candidate = (_hours([traffic.first[traffic.of(name)]]) for name in cohort.names)
+    control, candidate = (_distinct_hours([traffic.first[traffic.of(name)]]) for name in cohort.names)
     return np.intersect1d(control, candidate)
 
 
-def _idle_hours(busy: Integers, phase: Span, valued: Integers) -> Iterator[Integers]:
-    """Yield the hours of each time between busy hours that is within a day of an hour with values."""
+def _idle_hours(busy: Integers, phase: Span, hours_with_values: Integers) -> Iterator[Integers]:
+    """Yield the hours of each pause between busy hours, if the pause is within a day of an hour with values."""
     since = phase.since // HOUR if phase.since else busy[0]
     until = phase.until // HOUR
     limits = np.concatenate([[since - 1], busy[(busy >= since) & (busy < until)], [until]])
 
     for gap in np.flatnonzero(np.diff(limits) > 1):
         before, after = limits[gap : gap + 2]
-        is_near = np.searchsorted(valued, before - _HOURS) < np.searchsorted(valued, after + _HOURS)
+        is_near = np.searchsorted(hours_with_values, before - _HOURS_PER_DAY) < np.searchsorted(
+            hours_with_values, after + _HOURS_PER_DAY
+        )
         # The night before and the night after belong to a holiday.
-        if is_near and after - before <= (HOLIDAY.days + 1) * _HOURS:
+        if is_near and after - before <= (HOLIDAY.days + 1) * _HOURS_PER_DAY:
             yield np.arange(before + 1, after)

@@ -1,4 +1,4 @@
-"""Checks that what a candidate differs in from control was seen to run."""
+"""Checks that exposures confirm the parts in which a candidate's route differs from control's route."""
 
 from collections import Counter
 
@@ -25,7 +25,7 @@ def read_difference(population: Population, candidate: str) -> Difference:
     if "model_route" in stated:
         new_models = _shares_of_new_models(route, control, answers)
 
-    # Another name for models that control has too says nothing, unless exposures use it.
+    # A new route name for the same models as control's is no visible difference, unless exposures report that name.
     is_relabelled = parts == ["model_route"] and bool(route.models) and not new_models
     is_named = bool(parts or new_models)
     if is_relabelled and not _share_of(route.model_route, answers):
@@ -34,7 +34,7 @@ def read_difference(population: Population, candidate: str) -> Difference:
 
 
 def _count_answers(population: Population, variation: str) -> Counter[Report]:
-    """Count a variation's exposures in the compared phase by what they say ran, without incidents."""
+    """Count a variation's exposures in the compared phase by their reported route, leaving out incidents."""
     traffic = population.history.traffic
     rows = population.traffic_of(variation) & ~traffic.is_incident
     counts = np.bincount(traffic.route.codes[rows], traffic.calls[rows])
@@ -42,7 +42,7 @@ def _count_answers(population: Population, variation: str) -> Counter[Report]:
 
 
 def _shares_of_new_models(route: Route, control: Route, answers: Counter[Report]) -> dict[str, float]:
-    """Return the share of answers in which each model ran that only the candidate lists."""
+    """Return, for each model that only the candidate lists, the share of answers in which it ran."""
     if route.model_route not in route.models and _share_of(route.model_route, answers):
         return {}  # exposures name the route, which stands for its models
     return {model: _share_of(model, answers) for model in route.models if not control.accepts_model(model)}

@@ -1,4 +1,4 @@
-"""How much of each other's route the two variations ran, and what that may hide of a quantile."""
+"""Measures dilution (non-compliance): how much the variations ran each other's route, and how that biases quantiles."""
 
 from typing import Final
 
@@ -9,11 +9,14 @@ from readout.observing.calls import mean_share
 from readout.observing.samples import Sampler, sample_of, share_below
 from unit_metrics.population.cohort import Both
 
-_EXTREME: Final = 1e-6  # a quantile of 0 or 1 has no interval
+_QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
 
 def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
-    """Return by how much more the candidate's units ran its route than control's, in the metric's own window."""
+    """Return how much more the candidate's units ran its route than control's units did, in the metric's window.
+
+    If 80% of the candidate's calls ran its route, and 10% of control's calls did too, the contrast is 0.7.
+    """
     cohort = sampler.cohort
     if not all(values.is_due.any() for values in sampler.values):
         return 1.0
@@ -25,13 +28,15 @@ def contrast_of(sampler: Sampler, metric: Metric | Ratio) -> float:
 
 
 def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float] | None:
-    """Return which observed quantiles bound those of the two routes themselves; None if no routes were mixed.
+    """Return the observed quantiles that bound the quantiles of the pure routes; None if no routes were mixed.
 
-    If a share f of the candidate's values are from other routes, these may be its best ones. Its route's own quantile q
-    is then the observed quantile q(1 - f) + f. Control's values from the candidate's route are its worst ones as far as
-    the candidate's own values are that bad.
+    If a share f of the candidate's values come from other routes, they may be its best values. The quantile q of its
+    own route is then the observed quantile q(1 - f) + f. For example, with 20% fast fallbacks, the route's p95 latency
+    may be the observed p96. Control's values from the candidate's route are assumed to be control's worst values, but
+    only as far as the candidate's own values are that bad.
     """
-    quantile, weights = metric.quantile, sampler.cohort.weights
+    quantile = metric.quantile
+    weights = sampler.cohort.weights
     if quantile is None or contrast_of(sampler, metric) == 1:
         return None
 
@@ -39,15 +44,20 @@ def undiluted_quantiles(sampler: Sampler, metric: Metric | Ratio) -> Both[float]
     best_below = float(metric.goal == "decrease")  # the share of the best values that is below the quantile
     below = 1 - best_below
     if foreign.control and foreign.candidate < 1:
-        best = sample_of(sampler.values.control, weights.control, _observed(quantile, foreign.control, below)).arm
+        best = sample_of(
+            sampler.values.control, weights.control, _quantile_in_mixture(quantile, foreign.control, below)
+        ).arm
         observed = share_below(sampler.values.candidate, weights.candidate, best.value) if best else None
         if observed is not None:
             below = min(max((observed - foreign.candidate * best_below) / (1 - foreign.candidate), 0), 1)
-    return Both(_observed(quantile, foreign.control, below), _observed(quantile, foreign.candidate, best_below))
+    return Both(
+        _quantile_in_mixture(quantile, foreign.control, below),
+        _quantile_in_mixture(quantile, foreign.candidate, best_below),
+    )
 
 
 def _foreign_shares(sampler: Sampler, metric: Metric | Ratio) -> Both[float]:
-    """Return the share of control's values that are from the candidate's route, and of its own that are not."""
+    """Return the share of control's values from the candidate's route, and of the candidate's from other routes."""
     cohort = sampler.cohort
     shares = []
     for is_candidate, group, weights, values in zip(
@@ -62,6 +72,9 @@ def _foreign_shares(sampler: Sampler, metric: Metric | Ratio) -> Both[float]:
     return Both(*shares)
 
 
-def _observed(quantile: float, foreign: float, below: float) -> float:
-    """Return the observed quantile that is a route's own, given the foreign values' share and their share below it."""
-    return min(max(quantile * (1 - foreign) + foreign * below, _EXTREME), 1 - _EXTREME)
+def _quantile_in_mixture(quantile: float, foreign: float, below: float) -> float:
+    """Convert a quantile of a pure route into a quantile of the observed values.
+
+    `foreign` is the share of values from other routes, and `below` the share of those values below the quantile.
+    """
+    return min(max(quantile * (1 - foreign) + foreign * below, _QUANTILE_EPSILON), 1 - _QUANTILE_EPSILON)

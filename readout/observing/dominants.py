@@ -1,4 +1,8 @@
-"""Finds the units and customers that weigh enough to decide a metric, and measures it without each."""
+"""Finds influential units and customers, and measures a metric without each of them (a leave-one-out analysis).
+
+A unit or customer is influential if it has 5% of a variation's units, calls or total. For example, a script that causes
+30% of control's cost makes the candidate look cheap, so the verdict must also hold without the script.
+"""
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -24,13 +28,13 @@ _ID_NAME: Final = re.compile(
     r"|[a-z](Id|ID|Uuid|UUID)$"
 )
 
-_MOST_VALUES: Final = 3
-"""Of one attribute. Each takes another pass over all units."""
+_MAX_VALUES_PER_ATTRIBUTE: Final = 3
+"""Each value takes another pass over all units."""
 
-_SAMPLE: Final = 10_000
-"""Units among which a dominant value is sure to stand out."""
+_SAMPLE_SIZE: Final = 10_000
+"""A sample of this size is sure to reveal every influential value."""
 
-_NAME: Final = """
+_ID_BY_HASH: Final = """
     SELECT name
     FROM (
         SELECT if($attribute IS NULL, unit_id, source.value_of(attributes, $attribute)) AS name
@@ -44,8 +48,8 @@ _NAME: Final = """
 _Whole = Literal["units", "calls", "total"]
 
 
-class _Holder(NamedTuple):
-    """A `Dominant` before it is measured, with its units."""
+class _Contributor(NamedTuple):
+    """An `InfluentialUnit` with its rows, before the metric is measured without it."""
 
     attribute: str | None
     value: str
@@ -55,7 +59,7 @@ class _Holder(NamedTuple):
     more: int = 0
 
 
-class _Ids(NamedTuple):
+class _IdAttribute(NamedTuple):
     """An ID attribute: a number for each unit, and the value that a number stands for; None for no value."""
 
     attribute: str
@@ -65,134 +69,145 @@ class _Ids(NamedTuple):
 
 @dataclass(frozen=True)
 class Dominance:
-    """Finds what dominates the units of one cohort."""
+    """Finds the influential units and customers of one cohort."""
 
     population: Population
     cohort: Cohort
     _names: dict[tuple[str | None, int], str] = field(default_factory=dict)
 
     def of_metric(self, sampler: Sampler, metric: Metric | Ratio) -> list[Dominant]:
-        """Return the values of ID attributes and the units that have much of the units, or of what the metric sums."""
-        holders = [*self._by_units]
+        """Return the customers and units that have a large share of the units, or of the metric's sums."""
+        contributors = [*self._large_customers]
         for whole, amounts in _sums(sampler.values, metric):
-            holders += [*self._heavy_units(whole, amounts), *self._customers(whole, amounts)]
-        return [*_measure(sampler, holders), *(self._groups(sampler) if metric.role == "primary" else ())]
+            contributors += [*self._heavy_units(whole, amounts), *self._customers(whole, amounts)]
+        return [
+            *_measure_without(sampler, contributors),
+            *(self._influential_groups(sampler) if metric.role == "primary" else ()),
+        ]
 
     def of_units(self, sampler: Sampler) -> list[Dominant]:
-        """Return the first of these, for a share in which each unit counts once."""
-        return _measure(sampler, self._by_units)
+        """Return only the customers with a large share of the units, for a rate in which each unit counts once."""
+        return _measure_without(sampler, self._large_customers)
 
-    def _groups(self, sampler: Sampler) -> Iterator[Dominant]:
-        """Yield the dominant values of an attribute together, if they have most of the effect but not of the units.
+    def _influential_groups(self, sampler: Sampler) -> Iterator[Dominant]:
+        """Yield an attribute's influential values as a group, if they have most of the effect but not of the units.
 
-        Without so many units, an effect that all have would often no longer be shown.
+        A larger group is not left out, because even an effect that all units share would then often lose significance.
         """
-        for _, of_attribute in groupby(self._by_units, lambda holder: holder.attribute):
-            largest, *others = holders = [*of_attribute]
-            rows = Both(*map(np.logical_or.reduce, zip(*(each.rows for each in holders), strict=True)))
-            share = max(float(own.mean()) for own in rows if len(own))
+        for _, of_attribute in groupby(self._large_customers, lambda contributor: contributor.attribute):
+            largest, *others = contributors = [*of_attribute]
+            rows = Both(
+                *map(np.logical_or.reduce, zip(*(contributor.rows for contributor in contributors), strict=True))
+            )
+            share = max(float(is_member.mean()) for is_member in rows if len(is_member))
             if others and 2 * share < 1:
-                [group] = _measure(sampler, [largest._replace(share=share, rows=rows, more=len(others))])
+                [group] = _measure_without(sampler, [largest._replace(share=share, rows=rows, more=len(others))])
                 effect = _effect(sampler.pair())
                 if effect and 2 * _effect(group.others) / effect < 1:
                     yield group
 
     @cached_property
-    def _by_units(self) -> list[_Holder]:
-        return [*self._customers("units", Both(*(np.broadcast_to(1.0, len(own)) for own in self.cohort.groups)))]
+    def _large_customers(self) -> list[_Contributor]:
+        return [*self._customers("units", Both(*(np.broadcast_to(1.0, len(group)) for group in self.cohort.groups)))]
 
     @cached_property
-    def _ids(self) -> list[_Ids]:
+    def _ids(self) -> list[_IdAttribute]:
         """The attributes that are named like an ID, or have too many values for segments."""
         groups = self.cohort.groups
         query = groups.control.entries.query
-        found = []
+        id_attributes = []
         for attribute in query.attributes:
             columns = Both(*(group.attribute(attribute) for group in groups))
             names = columns.control.values
             if _ID_NAME.search(attribute) or len(names) > MANY:
-                found.append(_Ids(attribute, Both(*(column.codes for column in columns)), names.__getitem__))
+                id_attributes.append(
+                    _IdAttribute(attribute, Both(*(column.codes for column in columns)), names.__getitem__)
+                )
 
         for attribute in query.ids:
             hashes = Both(*(group.id_hashes(attribute) for group in groups))
-            found.append(_Ids(attribute, hashes, partial(self._name, attribute)))
-        return found
+            id_attributes.append(_IdAttribute(attribute, hashes, partial(self._look_up_id, attribute)))
+        return id_attributes
 
-    def _customers(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Holder]:
+    def _customers(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Contributor]:
         """Yield each dominant value of an ID attribute."""
         for attribute, columns, value_of in self._ids:
-            for number, rows in _frequent(columns, amounts):
+            for number, rows in _find_large_values(columns, amounts):
                 if (value := value_of(number)) is not None:
-                    yield _Holder(attribute, value, _share(amounts, rows), whole, rows)
+                    yield _Contributor(attribute, value, _share(amounts, rows), whole, rows)
 
-    def _heavy_units(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Holder]:
-        """Yield the heaviest unit, together with all others that are dominant: one script seldom comes alone."""
+    def _heavy_units(self, whole: _Whole, amounts: Both[Floats]) -> Iterator[_Contributor]:
+        """Yield the heaviest unit, grouped with all other influential units, because scripts seldom come alone."""
         totals = [*map(_total, amounts)]
-        rows = Both(*(own >= DOMINANT_SHARE * total for own, total in zip(amounts, totals, strict=True)))
+        rows = Both(*(column >= DOMINANT_SHARE * total for column, total in zip(amounts, totals, strict=True)))
         if count := int(sum(map(np.count_nonzero, rows))):
-            side = int(np.argmax([own.max(initial=0) / total for own, total in zip(amounts, totals, strict=True)]))
+            side = int(
+                np.argmax([column.max(initial=0) / total for column, total in zip(amounts, totals, strict=True)])
+            )
             group = self.cohort.groups[side]
             attribute = group.entries.query.unit
-            name = self._name(attribute, int(group["unit"][amounts[side].argmax()]))
-            yield _Holder(attribute, name or "", _share(amounts, rows), whole, rows, count - 1)
+            name = self._look_up_id(attribute, int(group["unit"][amounts[side].argmax()]))
+            yield _Contributor(attribute, name or "", _share(amounts, rows), whole, rows, count - 1)
 
-    def _name(self, attribute: str | None, hashed: int) -> str | None:
+    def _look_up_id(self, attribute: str | None, hashed: int) -> str | None:
         """Return the ID that has a hash; entries keep no IDs, which would take most of their memory."""
         if not hashed:
             return None
         if (attribute, hashed) not in self._names:
             parameters = {"flag_key": self.population.history.contract.flag_key, "attribute": attribute, "hash": hashed}
-            rows = self.population.connection.execute(_NAME, parameters).fetchall()
+            rows = self.population.connection.execute(_ID_BY_HASH, parameters).fetchall()
             self._names[attribute, hashed] = rows[0][0] if rows else "(deleted)"
         return self._names[attribute, hashed]
 
 
 def _sums(values: Both[Values], metric: Metric | Ratio) -> Iterator[tuple[_Whole, Both[Floats]]]:
-    """Yield what each unit adds to the sums of a metric. Its value alone cannot dominate a proportion or a quantile."""
+    """Yield what each unit adds to the sums of a metric. One value cannot dominate a proportion or a quantile."""
 
-    def counted(columns: Iterable[Floats]) -> Both[Floats]:
+    def due_amounts(columns: Iterable[Floats]) -> Both[Floats]:
         return Both(
             *(
-                np.where(own.is_due & ~np.isnan(column), np.abs(column), 0)
-                for own, column in zip(values, columns, strict=True)
+                np.where(side.is_due & ~np.isnan(column), np.abs(column), 0)
+                for side, column in zip(values, columns, strict=True)
             )
         )
 
-    sizes = [own.size for own in values if own.size is not None]
+    sizes = [side.size for side in values if side.size is not None]
     if sizes:
-        yield "calls" if metric.per_call else "total", counted(sizes)
+        yield "calls" if metric.per_call else "total", due_amounts(sizes)
     if not metric.per_call and metric.kind not in {"proportion", "quantile"}:
-        yield "total", counted(own.total for own in values)
+        yield "total", due_amounts(side.total for side in values)
 
 
-def _frequent(
+def _find_large_values(
     columns: Sequence[npt.NDArray[np.integer]], amounts: Both[Floats]
 ) -> Iterator[tuple[int, Both[Booleans]]]:
     """Yield the values that have a dominant share of one variation's amounts, with their rows; the largest first."""
     sampled: dict[int, float] = {}
-    for column, own in zip(columns, amounts, strict=True):
-        if np.isfinite(total := _total(own)):
-            places = np.sort(np.random.default_rng(0).uniform(0, total, _SAMPLE))
+    for column, unit_amounts in zip(columns, amounts, strict=True):
+        if np.isfinite(total := _total(unit_amounts)):
+            places = np.sort(np.random.default_rng(0).uniform(0, total, _SAMPLE_SIZE))
             values, counts = np.unique(
-                column.take(np.searchsorted(own.cumsum(), places), mode="clip"), return_counts=True
+                column.take(np.searchsorted(unit_amounts.cumsum(), places), mode="clip"), return_counts=True
             )
-            for row in np.flatnonzero(counts >= DOMINANT_SHARE / 2 * _SAMPLE):
+            for row in np.flatnonzero(counts >= DOMINANT_SHARE / 2 * _SAMPLE_SIZE):
                 sampled[int(values[row])] = max(sampled.get(int(values[row]), 0), counts[row])
 
     # One more, since the most frequent value may be the absence of the attribute.
-    for value in sorted(sampled, key=lambda value: (-sampled[value], value))[: _MOST_VALUES + 1]:
+    for value in sorted(sampled, key=lambda value: (-sampled[value], value))[: _MAX_VALUES_PER_ATTRIBUTE + 1]:
         rows = Both(*(column == value for column in columns))
         if _share(amounts, rows) >= DOMINANT_SHARE:
             yield value, rows
 
 
 def _share(amounts: Both[Floats], rows: Both[Booleans]) -> float:
-    """Return the share that some units have in the variation in which they have most."""
-    return max(float(own[is_counted].sum()) / _total(own) for own, is_counted in zip(amounts, rows, strict=True))
+    """Return these rows' share of the amounts, in the variation where that share is largest."""
+    return max(
+        float(column[is_counted].sum()) / _total(column) for column, is_counted in zip(amounts, rows, strict=True)
+    )
 
 
 def _total(amounts: Floats) -> float:
-    """Return the sum; infinite if so few units have any that a large share is nothing special."""
+    """Return the sum, or infinity if so few units contribute that a large share is normal."""
     return float(amounts.sum()) if np.count_nonzero(amounts) >= MANY else np.inf
 
 
@@ -200,12 +215,12 @@ def _effect(pair: Pair) -> float:
     return pair.candidate.arm.value - pair.control.arm.value if pair.control.arm and pair.candidate.arm else 0.0
 
 
-def _measure(sampler: Sampler, holders: Sequence[_Holder]) -> list[Dominant]:
-    """Return each holder once, as it came first."""
-    once: dict[tuple[str | None, str, int], _Holder] = {}
-    for holder in holders:
-        once.setdefault((holder.attribute, holder.value, holder.more), holder)
+def _measure_without(sampler: Sampler, contributors: Sequence[_Contributor]) -> list[Dominant]:
+    """Measure the metric without each contributor. Of repeated contributors, the first is used."""
+    distinct: dict[tuple[str | None, str, int], _Contributor] = {}
+    for contributor in contributors:
+        distinct.setdefault((contributor.attribute, contributor.value, contributor.more), contributor)
     return [
-        Dominant(attribute, value, share, whole, sampler.pair([np.flatnonzero(~own) for own in rows]), more)
-        for attribute, value, share, whole, rows, more in once.values()
+        Dominant(attribute, value, share, whole, sampler.pair([np.flatnonzero(~is_member) for is_member in rows]), more)
+        for attribute, value, share, whole, rows, more in distinct.values()
     ]

@@ -10,7 +10,8 @@ from unit_metrics.population.traffic import Span
 
 
 def find_early_traffic(history: History) -> Iterator[EarlyTraffic]:
-    traffic, contract = history.traffic, history.contract
+    traffic = history.traffic
+    contract = history.contract
     is_early = Span(0, contract.live_since).within(history.span).contains(traffic.last)
     for name in contract.candidates if contract.control else ():
         rows = is_early & traffic.of(name)

@@ -1,4 +1,4 @@
-"""Tells what a flag file fixed before the first unit came from what was chosen after figures could be seen."""
+"""Distinguishes what a flag file fixed before the first unit from what was chosen after results could be seen."""
 
 from collections.abc import Sequence
 from datetime import UTC, date, datetime, time
@@ -18,12 +18,15 @@ def find_planned_end(history: History, releases: Sequence[Release], first_unit: 
     Whoever moves the decision date or ends the test early may have seen its figures.
     """
     contracts = {version.contract.version: version.contract for version in history.own_versions}
-    own = [release for release in releases if release.version in contracts]
-    before = [release for release in own if release.changed_at <= first_unit]
+    experiment_releases = [release for release in releases if release.version in contracts]
+    before = [release for release in experiment_releases if release.changed_at <= first_unit]
     if not before:
         return None
 
-    in_force = [*(contracts[release.version] for release in own[own.index(before[-1]) :]), history.contract]
+    in_force = [
+        *(contracts[release.version] for release in experiment_releases[experiment_releases.index(before[-1]) :]),
+        history.contract,
+    ]
     dates = {contract.experiment.decision_date for contract in in_force if contract.experiment}
     decision_date = dates.pop() if len(dates) == 1 else None
     if decision_date is None:
@@ -38,7 +41,9 @@ def find_planned_end(history: History, releases: Sequence[Release], first_unit: 
 
 def find_chosen_later(history: History, first_unit: int) -> list[str]:
     """Return the metrics that the flag file did not have, or defined otherwise, when the first unit came."""
-    versions = [each.contract for each in history.own_versions if each.used and each.used.until > first_unit]
+    versions = [
+        version.contract for version in history.own_versions if version.used and version.used.until > first_unit
+    ]
     before = {metric.name: metric for metric in (versions or [history.contract])[0].all_metrics}
 
     def is_new(metric: Metric | Ratio) -> bool:

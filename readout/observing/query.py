@@ -28,7 +28,7 @@ def analyst_query(history: History, final_at: int | None) -> str:
     return "\n".join(
         [
             "SELECT",
-            ",\n".join(f"  {each}" for each in selected),
+            ",\n".join(f"  {column}" for column in selected),
             f"FROM {quoted(view_name('comparison', contract.flag_key))}",
             f"WHERE experiment_key = {literal(contract.experiment_key or '')} AND weight > 0",
             "GROUP BY candidate, variation",
@@ -39,16 +39,16 @@ def analyst_query(history: History, final_at: int | None) -> str:
 def _aggregate(metric: Metric | Ratio, *columns: str, before: int | None = None) -> str:
     """Return the aggregate of a metric's columns, for the units that entered before a time or for all."""
 
-    def of_those(column: str) -> str:
+    def if_entered_in_time(column: str) -> str:
         return column if before is None else f"if(entered_at < '{format_time(before)}', {column}, NULL)"
 
-    value, *denominators = map(of_those, columns)
+    value, *denominators = map(if_entered_in_time, columns)
     if denominators:
         return (
             f"sum(weight * {value}) FILTER ({denominators[0]} IS NOT NULL) "
             f"/ sum(weight * {denominators[0]}) FILTER ({value} IS NOT NULL)"
         )
-    calls = of_those(f"{CALLS}.{columns[0]}")
+    calls = if_entered_in_time(f"{CALLS}.{columns[0]}")
     if metric.per_call and metric.quantile:
         weights = f"flatten(list([weight FOR _ IN {calls}]))"
         return f"weighted_quantile(flatten(list({calls})), {weights}, {metric.quantile})"

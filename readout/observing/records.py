@@ -17,7 +17,7 @@ from unit_metrics.views import unaccounted
 
 _REFUSED: Final = """
     WITH lost AS MATERIALIZED (
-        -- A row is a record that was refused, or that has no exposure, or that an earlier format cannot count late.
+        -- A row is a record that was refused, has no exposure, or came late in a format that cannot count late records.
         SELECT DISTINCT ON (reason, kind, coalesce(unit_id, refused.partition || '/' || "offset"), event_time)
             reason, variation, unit_id, kind, coalesce(event_time, record_time) AS time, event_time
         FROM refused
@@ -70,7 +70,7 @@ class Letters(NamedTuple):
 def read_refused(
     connection: duckdb.DuckDBPyConnection, flag_key: str, spans: Sequence[Span]
 ) -> dict[tuple[str | None, str], Letters]:
-    """Return the dead letters from these spans that nothing has made up for, by variation and reason."""
+    """Count the dead letters in these spans that no valid event has replaced, by variation and reason."""
     parameters = {"flag_key": flag_key}
     if not spans or not connection.execute(_ANY_REFUSED, parameters).fetchall()[0][0]:
         return {}
@@ -87,8 +87,9 @@ def read_refused(
 
 
 def read_losses(population: Population, entered: Span | None) -> tuple[Losses, list[str]]:
-    """Return what is missing of the compared phase, and a sentence on its recorded gaps if it has any."""
-    connection, history = population.connection, population.history
+    """Return the records that the compared phase lacks, and a sentence about its recorded gaps, if there are any."""
+    connection = population.connection
+    history = population.history
     spans = history.during([population.phase], min(population.candidates.values(), default=0))
     refused = Counter[str]()
     unassigned = 0
@@ -116,7 +117,8 @@ def read_losses(population: Population, entered: Span | None) -> tuple[Losses, l
 
 def whereabouts(population: Population) -> Iterator[str]:
     """Say where a flag's records went, for a readout in which no unit counts."""
-    history, traffic = population.history, population.history.traffic
+    history = population.history
+    traffic = population.history.traffic
     places = Counter[str]()
     for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
         places[population.why_not_at(time)] += calls
@@ -133,20 +135,21 @@ def whereabouts(population: Population) -> Iterator[str]:
 
 def describe_deleted(population: Population, first: int) -> Iterator[str]:
     """Say what the readout lacks because rows were deleted for their age, given the time of its first unit."""
-    horizon, history = population.horizon, population.history
+    horizon = population.horizon
+    history = population.history
     if first < horizon.facts_since + DAY:  # units have come every day since, so most likely before, too
         deleted = day(to_datetime(horizon.facts_since))
         yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
 
     metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
-    if lacking := {each.name: since for each in metrics if (since := horizon.known_since(each, history)) > first}:
+    if lacking := {metric.name: since for metric in metrics if (since := horizon.known_since(metric, history)) > first}:
         deleted = day(to_datetime(max(lacking.values())))
         names = listed(label(name).lower() for name in lacking)
         yield f"Units from before {deleted} have no {names}: the events were deleted (EVIDENCE_KEEP_EVENTS)."
 
 
 def describe_stand_ins(population: Population, entered: Span) -> Iterator[str]:
-    """Say for which units the facts stand in for what the lake lacks."""
+    """Say for which units facts are used in place of events that the lake does not have."""
     traffic = population.history.traffic
     old = traffic.extent(traffic.unit.where(lambda name: name is None))
     until = max(old.until if old else 0, population.horizon.events_since)

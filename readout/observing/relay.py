@@ -1,4 +1,4 @@
-"""Finds what the relay has lost of a flag's test: dead letters, expired records, and values that are no numbers."""
+"""Counts a test's records that the relay lost: dead letters, expired records, and values that are not numbers."""
 
 from collections import Counter
 from dataclasses import replace
@@ -15,7 +15,7 @@ from unit_metrics.population.traffic import Span
 
 _UNREADABLE: Final = f"""
     WITH marked AS (
-        -- A row is an outcome with the mark, or a version that may replace one.
+        -- A row is an outcome that is marked as unreadable, or a version that may replace such an outcome.
         SELECT
             unit_id, copy, event_time, source.value_of("values", $mark) AS mark,
             source.value_of("values", '{VERSION}') AS version

@@ -1,4 +1,4 @@
-"""Reduces the weighted values of units to a `Sample`. Errors are clustered by unit."""
+"""Reduces the weighted values of units to a `MetricSample`. Standard errors are clustered by unit."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -23,19 +23,19 @@ Rows = slice | Integers
 
 EVERY_UNIT: Final = slice(None)
 
-_BLOCK: Final = 2**15  # units whose intermediate results fit the processor's cache
+_BLOCK_SIZE: Final = 2**15  # units whose intermediate results fit the processor's cache
 _ERRORS: Final = np.array(RUNGS)
 
 
 @dataclass(frozen=True)
 class Sampler:
-    """Takes samples of a metric in a cohort."""
+    """Computes the statistics of a metric in a cohort, for all of its units or for a subset."""
 
     cohort: Cohort
     values: Both[Values]
     quantile: float | None = None
     undiluted: Both[float] | None = None
-    """The quantiles that bound those of the two routes themselves, if calls ran other routes too."""
+    """The observed quantiles that bound the quantiles of the pure routes, if calls ran other routes too."""
 
     def pair(self, rows: Sequence[Rows] = (EVERY_UNIT, EVERY_UNIT)) -> Pair:
         pair = self.cohort.map(sample_of, self.values, self.cohort.weights, repeat(self.quantile), rows)
@@ -46,14 +46,14 @@ class Sampler:
 
     def without(self, spans: Sequence[Span]) -> "Sampler":
         """Leave out the units that entered in these spans."""
-        kept = Both(*(replace(values, is_due=values.is_due.copy()) for values in self.values))
-        for group, values in zip(self.cohort.groups, kept, strict=True):
+        copies = Both(*(replace(values, is_due=values.is_due.copy()) for values in self.values))
+        for group, values in zip(self.cohort.groups, copies, strict=True):
             for span in spans:
                 values.is_due[group.rows_in(span)] = False
-        return replace(self, values=kept)
+        return replace(self, values=copies)
 
 
-@np.errstate(over="ignore", invalid="ignore")  # values that are too large are an error of the comparison
+@np.errstate(over="ignore", invalid="ignore")  # the comparison reports values that are too large
 def sample_of(values: Values, weights: Floats, quantile: float | None = None, rows: Rows = EVERY_UNIT) -> Sample:
     """Return the mean, ratio or quantile of these rows."""
     parts = [sample_of(replace(part, is_due=values.is_due), weights, None, rows) for part in values.parts]
@@ -85,12 +85,14 @@ def sample_of(values: Values, weights: Floats, quantile: float | None = None, ro
         sample = replace(
             sample, failed=_dot(weights, has_failed) / due_weight, unserved=_dot(weights, is_unserved) / due_weight
         )
-    sample = _with_unreported(_with_lacking(sample, values, rows, has_value, is_read), values, rows, is_read)
+    sample = _with_lacking(sample, values, rows, has_value, is_read)
+    sample = _with_unreported(sample, values, rows, is_read)
 
-    weights, total = _only(weights, has_value), _only(total, has_value)
+    weights = _filter(weights, has_value)
+    total = _filter(total, has_value)
     may_be_negative = bool(total.min() < 0)
     if quantile is None:
-        size = None if values.size is None else _only(values.size[rows], has_value)
+        size = None if values.size is None else _filter(values.size[rows], has_value)
         return replace(sample, arm=_mean(total, size, weights), may_be_negative=may_be_negative)
 
     if values.calls is None:
@@ -114,14 +116,15 @@ def share_below(values: Values, weights: Floats, limit: float) -> float | None:
     has_value = values.is_due & (weights > 0) & ~np.isnan(values.total)
     if not has_value.any():
         return None
-    singles, weights = values.total[has_value], weights[has_value]
+    compared = values.total[has_value]
+    weights = weights[has_value]
     if values.calls is not None:
-        singles, size = _calls_of(values.calls, EVERY_UNIT, has_value)
+        compared, size = _calls_of(values.calls, EVERY_UNIT, has_value)
         weights = np.repeat(weights, size)
-    return _dot(weights, singles <= limit) / float(weights.sum())
+    return _dot(weights, compared <= limit) / float(weights.sum())
 
 
-def _only(column: Floats, is_kept: Booleans) -> Floats:
+def _filter(column: Floats, is_kept: Booleans) -> Floats:
     return column if is_kept.all() else column[is_kept]
 
 
@@ -141,7 +144,7 @@ def _with_lacking(sample: Sample, values: Values, rows: Rows, has_value: Boolean
 
 
 def _with_unreported(sample: Sample, values: Values, rows: Rows, is_read: Booleans) -> Sample:
-    """Add the answered calls that have no event, among the units that have some."""
+    """Add the answered calls that have no event, among the units that have any event."""
     if values.reports is None:
         return sample
     has_returned = np.flatnonzero(is_read & (values.reports.answers[rows] > 1))
@@ -159,7 +162,7 @@ def _with_unreported(sample: Sample, values: Values, rows: Rows, is_read: Boolea
 
 
 def _average(shares: npt.NDArray[np.floating], units: int) -> float:
-    """Return the mean of so many units, given the shares that are not 0."""
+    """Return the mean share over `units` units, given only the shares that are not 0."""
     return round(float(shares.sum(dtype=float)) / units, 6)
 
 
@@ -182,8 +185,8 @@ def _mean(total: Floats, size: Floats | None, weights: Floats) -> Arm | None:
         value = float(total[0])  # exactly, so that equal constants do not differ by rounding
 
     squares = 0.0
-    for start in range(0, len(total), _BLOCK):
-        block = slice(start, start + _BLOCK)
+    for start in range(0, len(total), _BLOCK_SIZE):
+        block = slice(start, start + _BLOCK_SIZE)
         residuals = weights[block] * (total[block] - (value if size is None else value * size[block]))
         squares += _dot(residuals, residuals)
     squared_error = squares / denominator**2 * len(total) / max(len(total) - 1, 1)
@@ -197,7 +200,7 @@ def _ladder(distribution: Distribution, quantile: float, effective_size: float) 
 
 
 def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Floats, Integers]:
-    """Return the single values of those of the rows that have a value, and how many each has."""
+    """Return the values of the calls of the selected units that have a value, and each unit's number of calls."""
     units = np.arange(len(calls))[rows][has_value]
     offsets = calls.offsets.to_numpy()
     size = offsets[units + 1] - offsets[units]
@@ -208,7 +211,11 @@ def _calls_of(calls: pa.ListArray, rows: Rows, has_value: Booleans) -> tuple[Flo
 def _distribution_of_calls(
     values: Floats, size: Integers, weights: Floats, quantile: float
 ) -> tuple[Distribution, float]:
-    """Return single calls, and their effective sample size. Those of one unit are alike, so they count as fewer."""
+    """Return the distribution of calls, and their effective sample size.
+
+    The calls of a unit are correlated (the design effect). If 100 units make 10 identical calls each, the effective
+    sample size is about 100, not 1,000.
+    """
     call_weights = None if weights.min() == weights.max() else np.repeat(weights, size)  # equal in a single period
     distribution = Distribution(values, call_weights)
     estimate = distribution.quantiles(np.array(quantile))
@@ -224,10 +231,10 @@ def _distribution_of_calls(
 
 def _quantile_arm(ladder: list[float], weights: Floats) -> Arm:
     """Return a quantile with a symmetric variance, for planning."""
-    reach = quantile_reach(ladder, 2)
+    bounds = quantile_reach(ladder, 2)
     count = max(round(_effective_size(weights)), 1)
-    return Arm(count, reach.value, float(np.nan_to_num(count * np.square(max(reach.down, reach.up) / 2))))
+    return Arm(count, bounds.value, float(np.nan_to_num(count * np.square(max(bounds.down, bounds.up) / 2))))
 
 
-def _dot(one: Floats, other: Floats | Booleans) -> float:
-    return float(np.einsum("i,i", one, other))  # BLAS would start threads, which compete with DuckDB's
+def _dot(left: Floats, right: Floats | Booleans) -> float:
+    return float(np.einsum("i,i", left, right))  # BLAS would start threads, which compete with DuckDB's

@@ -12,26 +12,24 @@ from sinks.formats.arrays import Integers
 from unit_metrics.population.cohort import Cohort
 from unit_metrics.population.history import History
 
-_MOST_ATTRIBUTES: Final = 8
-"""That form segments, and that are read as IDs, if the flag file lists none."""
+_MAX_ATTRIBUTES: Final = 8
+"""If the flag file lists no attributes, at most this many form segments, and as many are read as IDs."""
 
-_MOST_NAMES: Final = 8
-"""Of exposures' `segments`."""
+_MAX_SEGMENT_NAMES: Final = 8
 
-_SAMPLE: Final = 500_000
-"""Calls that are enough to find the most frequent of these."""
+_SAMPLE_SIZE: Final = 500_000
+"""This many calls are enough to find the most frequent segment names."""
 
-_MOST_VALUES: Final = 20
-"""Of one attribute."""
+_MAX_VALUES_PER_ATTRIBUTE: Final = 20
 
-_NAMED: Final = "segment"
-"""Stands for the attribute of a segment that exposures name."""
+_NAMED_SEGMENT_ATTRIBUTE: Final = "segment"
+"""The attribute that is shown for a segment from the `segments` of exposures."""
 
 _NO_VALUE: Final = "(none)"
 
 _NAMES: Final = """
     WITH named AS (
-        SELECT unnest(segments) AS name, [source.value_of(attributes, each) FOR each IN $attributes] AS known
+        SELECT unnest(segments) AS name, [source.value_of(attributes, attribute) FOR attribute IN $attributes] AS known
         FROM source.records
         WHERE flag_key = $flag_key AND kind = 'exposure' AND segments IS NOT NULL AND hash(unit_id) % $one_in = 0
     )
@@ -39,7 +37,7 @@ _NAMES: Final = """
     WHERE NOT list_contains($left_out, name) AND NOT list_contains(known, name)
     GROUP BY name
     ORDER BY count(*) DESC, name
-    LIMIT $most
+    LIMIT $max_names
 """
 
 
@@ -49,13 +47,14 @@ class Members(NamedTuple):
     attribute: str
     value: str
     rows: Sequence[Integers]
-    """In control, and in the candidate."""
+    """The segment's rows in control, and in the candidate."""
 
 
 def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract) -> tuple[list[str], list[str]]:
-    """Return the attributes that form segments, and those that are IDs.
+    """Return the attributes that form segments, and the attributes that are IDs.
 
-    The first are those that the flag file lists, or else those that exposures have with few values.
+    Segments use the attributes that the flag file lists. Without a list, they use the attributes with few distinct
+    values.
     """
     units = [*dict.fromkeys(metric.unit for metric in contract.all_metrics if metric.unit)]
     if contract.attributes is not None:
@@ -66,11 +65,14 @@ def choose_attributes(connection: duckdb.DuckDBPyConnection, contract: Contract)
     }
     attributes = [name for name, repeats in names.items() if repeats]
     ids = [name for name, repeats in names.items() if not repeats]
-    return attributes[:_MOST_ATTRIBUTES], [*units, *ids[:_MOST_ATTRIBUTES]]
+    return attributes[:_MAX_ATTRIBUTES], [*units, *ids[:_MAX_ATTRIBUTES]]
 
 
 def choose_names(connection: duckdb.DuckDBPyConnection, history: History, attributes: Sequence[str]) -> list[str]:
-    """Return the most frequent names in `segments`, except those that decide who takes part or repeat an attribute."""
+    """Return the most frequent names in `segments`.
+
+    Names that decide eligibility, or that repeat an attribute's value, are left out.
+    """
     contract = history.contract
     if not history.traffic.has_segments:
         return []
@@ -78,14 +80,14 @@ def choose_names(connection: duckdb.DuckDBPyConnection, history: History, attrib
         "flag_key": contract.flag_key,
         "attributes": [*attributes, ""],  # an empty list would have no type
         "left_out": [*contract.exclusions, contract.eligible_segment or ""],
-        "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE, 1),
-        "most": _MOST_NAMES,
+        "one_in": max(int(history.traffic.calls.sum()) // _SAMPLE_SIZE, 1),
+        "max_names": _MAX_SEGMENT_NAMES,
     }
     return [name for (name,) in connection.execute(_NAMES, parameters).fetchall()]
 
 
 def find_segments(cohort: Cohort) -> list[Members]:
-    """Return the segments of a cohort; those of one attribute are in order of size, the largest first."""
+    """Return the segments of a cohort. Each attribute's segments are in descending order of size."""
     query = cohort.groups.control.entries.query
     by_attribute = (members for attribute in query.attributes for members in _by_value(cohort, attribute))
     return [*by_attribute, *_by_name(cohort, query.segments)]
@@ -98,23 +100,28 @@ def _by_value(cohort: Cohort, attribute: str) -> Iterator[Members]:
     present = np.flatnonzero(units).tolist()
     if [values[code] for code in present] == [_NO_VALUE]:
         return
-    for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_MOST_VALUES]:
+    for code in sorted(present, key=lambda code: (-units[code], values[code]))[:_MAX_VALUES_PER_ATTRIBUTE]:
         yield Members(attribute, values[code], [np.flatnonzero(column.codes == code) for column in columns])
 
 
 def _by_name(cohort: Cohort, names: Sequence[str]) -> list[Members]:
-    """Return the named segments, which may overlap, and the units in none. One that has all units is no segment."""
+    """Return the named segments, which may overlap, and a segment of all other units.
+
+    A name that every unit has forms no segment.
+    """
     if not names:
         return []
     units = sum(map(len, cohort.groups))
     masks = {name: [group.is_in(name) for group in cohort.groups] for name in names}
-    masks = {name: own for name, own in masks.items() if 0 < sum(map(np.count_nonzero, own)) < units}
+    masks = {name: mask_pair for name, mask_pair in masks.items() if 0 < sum(map(np.count_nonzero, mask_pair)) < units}
     if not masks:
         return []
 
     in_any = [np.logical_or.reduce(side) for side in zip(*masks.values(), strict=True)]
     masks[_NO_VALUE] = [~is_named for is_named in in_any]
-    segments = [Members(_NAMED, name, [*map(np.flatnonzero, own)]) for name, own in masks.items()]
+    segments = [
+        Members(_NAMED_SEGMENT_ATTRIBUTE, name, [*map(np.flatnonzero, mask_pair)]) for name, mask_pair in masks.items()
+    ]
     return sorted(filter(_size, segments), key=_size, reverse=True)
 
 

@@ -1,4 +1,4 @@
-"""Says why a metric lacks values: its source does not cover some units, or its rows join none."""
+"""Explains why a metric lacks values: its source does not cover some units, or its rows join no unit."""
 # ruff: noqa: S608 - SQL is composed of our own names; users' texts are parameters
 
 from collections.abc import Iterator
@@ -37,24 +37,26 @@ _SUMMARY: Final = """
 """
 
 
-class _Delivered(NamedTuple):
+class _DeliveredRows(NamedTuple):
     """The rows of a source in some time, whether they join or not."""
 
     with_field: int
-    since_field: int
+    after_last_field: int
     """Rows after the last one that had the metric's field."""
     example: str | None
-    """The ID in the newest one that has it."""
+    """The ID in the newest row that has the field."""
 
 
 def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, measured: Measurement) -> Coverage:
     """Return for which units a metric's source has delivered, and if it has not, why."""
     first_due, last_due = _due_entries(cohort, measured)
-    due_units = sum(np.count_nonzero(own.is_due) for own in measured.values)
+    due_units = sum(np.count_nonzero(values.is_due) for values in measured.values)
     has_tail = bool(measured.uncovered) and measured.uncovered[-1].until > last_due
-    is_silent = due_units >= MANY and not any((own.is_read & own.is_due).any() for own in measured.values)
+    is_silent = due_units >= MANY and not any((values.is_read & values.is_due).any() for values in measured.values)
 
-    problem, stray_id, lacks_field = None, None, False
+    problem = None
+    stray_id = None
+    lacks_field = False
     for part in metric.parts:
         problem = problem or population.horizon.unread.get(part.name) or _unit_problem(population, cohort, part)
         if problem or part.reads == "guardrail" or not (has_tail or is_silent):
@@ -63,8 +65,10 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
         until = max(last_due, measured.uncovered[-1].until if has_tail else 0) + part.window_us
         delivered = _read_delivered(population, part, since, until)
 
-        # A field whose absence has a value may be rare; then only a tail shows that it is gone.
-        lacks_field |= delivered.since_field > SURELY_SOME and part.table is None and (has_tail or part.missing is None)
+        # With `missing`, the field may simply be rare. Then only a gap up to the newest unit shows that it is gone.
+        lacks_field |= (
+            delivered.after_last_field > SURELY_SOME and part.table is None and (has_tail or part.missing is None)
+        )
         if has_tail and delivered.with_field > SURELY_SOME:
             stray_id = delivered.example
         if is_silent and isinstance(metric, Metric):
@@ -85,7 +89,7 @@ def coverage_of(population: Population, cohort: Cohort, metric: Metric | Ratio, 
 def attribute_names(connection: duckdb.DuckDBPyConnection, flag_key: str) -> dict[str, bool]:
     """Return the attributes of a flag's exposures, the most frequent first, and whether each can form segments.
 
-    One cannot if its values hardly repeat, as those of an ID.
+    An attribute cannot form segments if its values hardly repeat, as with an ID.
     """
     rows = connection.execute(
         """
@@ -114,37 +118,39 @@ def _stops(measured: Measurement) -> Iterator[Stop]:
 def _due_entries(cohort: Cohort, measured: Measurement) -> tuple[int, int]:
     """Return when the first and the last unit entered whose value is due; 0 without any."""
     times: list[int] = []
-    for group, own in zip(cohort.groups, measured.values, strict=True):
-        if own.is_due.any():
-            times += group.entered_at[[own.is_due.argmax(), -1 - own.is_due[::-1].argmax()]].tolist()
+    for group, values in zip(cohort.groups, measured.values, strict=True):
+        if values.is_due.any():
+            times += group.entered_at[[values.is_due.argmax(), -1 - values.is_due[::-1].argmax()]].tolist()
     return min(times, default=0), max(times, default=0)
 
 
-def _read_delivered(population: Population, metric: Metric, since: int, until: int) -> _Delivered:
+def _read_delivered(population: Population, metric: Metric, since: int, until: int) -> _DeliveredRows:
     parameters: dict[str, object] = {"since": since, "until": until}
     if metric.table:
         rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation(metric)}"
     else:
         rows = _EVENTS
         parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event, "field": metric.field}
-    return _Delivered(*population.connection.execute(_SUMMARY.format(rows=rows), parameters).fetchall()[0])
+    return _DeliveredRows(*population.connection.execute(_SUMMARY.format(rows=rows), parameters).fetchall()[0])
 
 
-def _join_problem(metric: Metric, cohort: Cohort, delivered: _Delivered) -> str | None:
+def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> str | None:
     """Say that a source has rows, of which none belongs to a unit."""
-    whose = metric.unit or "unit"
+    unit_name = metric.unit or "unit"
     if metric.table and metric.table.traces_of:
-        path, column = metric.table.path, metric.table.unit
+        path = metric.table.path
+        column = metric.table.unit
         return f"no row of {path} has the traceId of an exposure in its column {column!r}"
     if metric.table:
-        path, column = metric.table.path, metric.table.unit
+        path = metric.table.path
+        column = metric.table.unit
         example = f"; its column {column!r} has {delivered.example!r}, for example" if delivered.example else ""
-        return f"{path} has no row in the metric's window of any {whose}{example}"
+        return f"{path} has no row in the metric's window of any {unit_name}{example}"
     if delivered.with_field <= SURELY_SOME:
         return None
     return (
-        f"none of {delivered.with_field:,} {metric.event} events joins a {whose} of {' or '.join(cohort.names)} within "
-        f"the metric's window; one has the ID {delivered.example!r}"
+        f"none of {delivered.with_field:,} {metric.event} events joins a {unit_name} of {' or '.join(cohort.names)} "
+        f"within the metric's window; one has the ID {delivered.example!r}"
     )
 
 
@@ -162,5 +168,5 @@ def _unit_problem(population: Population, cohort: Cohort, metric: Metric) -> str
     largest = members.max() / members.sum()
     if members.sum() < MANY or largest <= PLACEHOLDER_SHARE or len(members) == 2:  # noqa: PLR2004 - one of two is the larger
         return None
-    ids = [each for group in cohort.groups for each in group["unit_id"].filter(group["members"] == members.max())]
+    ids = [unit_id for group in cohort.groups for unit_id in group["unit_id"].filter(group["members"] == members.max())]
     return f"{share(largest)} of the units have the {metric.unit} {ids[0].as_py()!r}; leave it out where it is unknown"

@@ -16,18 +16,18 @@ from unit_metrics.population.history import Allocation
 from unit_metrics.population.periods import Period
 from unit_metrics.population.traffic import Span
 
-_PRIOR: Final = 0.2
+_PRIOR_VARIANCE: Final = 0.2
 """The variance of the log odds ratios that the balance test looks for."""
 
-_LEAST_VARIANCE: Final = 1.0
-"""Of a value's count, for the normal approximation: four units at an even split."""
+_MIN_VARIANCE: Final = 1.0
+"""The variance that a value's count needs for the normal approximation: four units at an even split."""
 
 
 def period_rows(cohort: Cohort, allocations: Sequence[Allocation]) -> Iterator[PeriodRow]:
     """Yield the periods, each checked for a sample ratio mismatch if there are `allocations`."""
     total = sum(period.weight for period in cohort.periods)
     for period in cohort.periods:
-        # A period without weight is a rollback or a full rollout, unless there has never been another.
+        # A period without weight is a rollback or a full rollout. It is checked only if no period has weight.
         is_checked = allocations and (period.weight or not total)
         yield PeriodRow(
             variation=cohort.names.candidate,
@@ -41,7 +41,7 @@ def period_rows(cohort: Cohort, allocations: Sequence[Allocation]) -> Iterator[P
 
 
 def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> Imbalance | None:
-    """Test whether any of these attributes differs between the variations; None without any to test."""
+    """Test for covariate imbalance: whether any attribute differs between the variations; None if none is testable."""
     if not cohort.is_concurrent:
         return None
     evidence = {attribute: _log_bayes_factors(cohort, attribute) for attribute in attributes}
@@ -50,8 +50,8 @@ def find_imbalance(cohort: Cohort, attributes: Sequence[str]) -> Imbalance | Non
         return None
 
     attribute = max(totals, key=lambda name: round(totals[name], 6))
-    value = max(evidence[attribute], key=lambda each: (round(evidence[attribute][each], 6), str(each)))
-    members = (group.attribute(attribute).where(lambda own: own == value) for group in cohort.groups)
+    value = max(evidence[attribute], key=lambda name: (round(evidence[attribute][name], 6), str(name)))
+    members = (group.attribute(attribute).where(lambda name: name == value) for group in cohort.groups)
     p_value = min(len(totals) * math.exp(-max(totals[attribute], 0)), 1)
     return Imbalance(attribute, value, Both(*map(share_of, members, cohort.weights)), p_value)
 
@@ -61,10 +61,11 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocatio
 
     The flag file and the flag service are never changed at the same instant. A rollback declares no split.
     """
-    allocations = [each for each in allocations if all(each.shares.get(name) for name in cohort.names)]
+    allocations = [split for split in allocations if all(split.shares.get(name) for name in cohort.names)]
     used = {number: allocation.used for number, allocation in enumerate(allocations) if allocation.used}
     not_over = [number for number, span in used.items() if span.until > period.since] or [len(allocations) - 1]
-    in_force = [number for number in not_over if number in used and used[number].since < period.until] or not_over[:1]
+    in_force = [number for number in not_over if number in used and used[number].since < period.until]
+    in_force = in_force or not_over[:1]
     before = max((number for number in used if number < min(in_force)), default=0)
     after = min((number for number in used if number > max(in_force)), default=len(allocations))
 
@@ -77,7 +78,7 @@ def _is_declared(period: Period, cohort: Cohort, allocations: Sequence[Allocatio
 
 
 def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float]:
-    """Return for each value the evidence that its units are split otherwise than their periods.
+    """Return for each value the log Bayes factor that its units are split differently from their periods.
 
     Their sum is a sequential form of Pearson's chi-squared test, so that many small accounts add up.
     """
@@ -93,6 +94,6 @@ def _log_bayes_factors(cohort: Cohort, attribute: str) -> dict[str | None, float
         excess += candidate - share * (control + candidate)
         variance += share * (1 - share) * (control + candidate)
 
-    precision = 1 + _PRIOR * variance
-    factors = (_PRIOR * excess**2 / precision - np.log(precision)) / 2
-    return {values[code]: float(factors[code]) for code in np.flatnonzero(variance >= _LEAST_VARIANCE).tolist()}
+    precision = 1 + _PRIOR_VARIANCE * variance
+    factors = (_PRIOR_VARIANCE * excess**2 / precision - np.log(precision)) / 2
+    return {values[code]: float(factors[code]) for code in np.flatnonzero(variance >= _MIN_VARIANCE).tolist()}

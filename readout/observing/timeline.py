@@ -27,10 +27,10 @@ from unit_metrics.population.traffic import ALWAYS, Span
 from unit_metrics.population.values import Values
 
 _STEPS: Final = {HOUR: DAY, 6 * HOUR: 4 * DAY, DAY: 120 * DAY, 7 * DAY: ALWAYS.until}
-"""The steps of a timeline, each with the longest release that gets it."""
+"""Each step of a timeline, with the length of the longest release that uses it."""
 
-_FEWEST_UNITS: Final = 10
-"""For a value of one day; fewer would only stretch the chart."""
+_MIN_UNITS_PER_DAY: Final = 10
+"""A day with fewer units gets no value, because its noise would only stretch the chart."""
 
 _RATES: Final[Mapping[str, Callable[[Group], Values]]] = {
     FALLBACK_RATE: units_with_fallback,
@@ -43,7 +43,8 @@ _ByName = dict[str, dict[str, float]]
 
 def read_timeline(population: Population, now: int) -> Timeline:
     """Return the timeline from the experiment's first call to its last."""
-    history, traffic = population.history, population.history.traffic
+    history = population.history
+    traffic = population.history.traffic
     used = traffic.extent(history.span.contains(traffic.first))
     if used is None:
         return Timeline()
@@ -92,24 +93,28 @@ def list_experiments(history: History) -> Iterator[ExperimentRow]:
     for key in dict.fromkeys(version.contract.experiment_key for version in history.versions):
         if key is None:
             continue
-        used = [each.used for each in history.versions if each.used and each.contract.experiment_key == key]
-        yield ExperimentRow(
-            key=key,
-            from_=to_second(to_datetime(min(span.since for span in used))) if used else None,
-            until=to_second(to_datetime(max(span.until for span in used))) if used else None,
-        )
+
+        used = [version.used for version in history.versions if version.used and version.contract.experiment_key == key]
+        if not used:
+            yield ExperimentRow(key=key, from_=None, until=None)
+            continue
+
+        since = min(span.since for span in used)
+        until = max(span.until for span in used)
+        yield ExperimentRow(key=key, from_=to_second(to_datetime(since)), until=to_second(to_datetime(until)))
 
 
 def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
-    history, traffic = population.history, population.history.traffic
+    history = population.history
+    traffic = population.history.traffic
     means: list[_ByName] = [{} for _ in spans]
     incidents: list[_ByName] = [{} for _ in spans]
 
     def add(days: list[_ByName], name: str, cohort: Cohort, values: Iterable[Values], quantile: float | None) -> None:
         arms = cohort.map(partial(_arms_by_day, spans, quantile), cohort.groups, values)
-        for variation, own in zip(cohort.names, arms, strict=True):
-            for arm, of_day in zip(own, days, strict=True):
-                if arm and arm.count >= _FEWEST_UNITS:
+        for variation, daily_arms in zip(cohort.names, arms, strict=True):
+            for arm, of_day in zip(daily_arms, days, strict=True):
+                if arm and arm.count >= _MIN_UNITS_PER_DAY:
                     of_day.setdefault(name, {})[variation] = rounded(arm.value)
 
     units = {None, *(metric.unit for metric in history.contract.all_metrics)}
@@ -120,14 +125,14 @@ def _days(population: Population, spans: Sequence[Span]) -> Iterator[DayRow]:
             add(means, metric.name, cohorts[metric.unit], measured.values, metric.quantile)
         for name, rate in _RATES.items():
             shares = [*map(rate, cohorts[None].groups)]
-            if any(own.is_read.any() for own in shares):
+            if any(side.is_read.any() for side in shares):
                 add(incidents, name, cohorts[None], shares, None)
 
-    is_own = history.span.contains(traffic.first)
-    rows = {name: traffic.of(name) & is_own for name in history.contract.variations}
+    is_in_experiment = history.span.contains(traffic.first)
+    rows = {name: traffic.of(name) & is_in_experiment for name in history.contract.variations}
     for span, *values in zip(spans, means, incidents, strict=True):
         is_of_day = span.contains(traffic.first)
-        calls = {name: int(traffic.calls[own & is_of_day].sum()) for name, own in rows.items() if own.any()}
+        calls = {name: int(traffic.calls[mask & is_of_day].sum()) for name, mask in rows.items() if mask.any()}
         yield DayRow(to_datetime(span.since), calls, *values)
 
 

@@ -1,4 +1,4 @@
-"""Reduces the cohorts of a candidate to a `Trial`: each metric overall, over time, by segment and in recent traffic."""
+"""Reduces a candidate's cohorts to `CandidateStats`: each metric overall, over time, by segment and recently."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -26,12 +26,12 @@ from unit_metrics.population.population import PHASE, RECENT, Population
 from unit_metrics.population.traffic import ALWAYS, Span
 from unit_metrics.population.values import Values
 
-LATELY: Final = 7 * DAY
-"""Before the last unit: the time that counts for how fast units come."""
+ARRIVAL_RATE_WINDOW: Final = 7 * DAY
+"""The rate of new units is measured over this time before the last unit."""
 
-_POINTS: Final = 24  # of a metric over time
-_FEW_POINTS: Final = 2  # for a large test, since each point reads all units before it
-_LARGE: Final = 2_000_000
+_TREND_POINTS: Final = 24
+_TREND_POINTS_OF_LARGE_TEST: Final = 2  # each point reads all units before it
+_LARGE_TEST_UNITS: Final = 2_000_000
 
 
 @dataclass(frozen=True)
@@ -44,14 +44,15 @@ class TrialReader:
     """The planned end of the test in µs, if it has come and qualifies for a final analysis."""
 
     def read(self) -> Trial:
-        cohort, contract = self._cohort, self.population.history.contract
+        cohort = self._cohort
+        contract = self.population.history.contract
         metrics = ordered(contract)
         listed = [name for name in self.population.attributes if name in (contract.attributes or ())]
         return Trial(
             units=Both(*(int(np.count_nonzero(weights)) for weights in cohort.weights)),
-            metrics={metric.name: self._metric(metric) for metric in metrics},
+            metrics={metric.name: self._read_metric(metric) for metric in metrics},
             periods=self._periods,
-            clean=self._clean(metrics[0]),
+            clean=self._sample_without_incidents(metrics[0]),
             calls=read_calls(self.population, cohort, self._dominance(None), self._recent_cohorts(None)),
             imbalance=find_imbalance(cohort, listed),
         )
@@ -70,40 +71,40 @@ class TrialReader:
         allocations = self.population.history.allocations if self.population.phase == "ab" else ()
         return [*period_rows(self._cohort, allocations)]
 
-    def _metric(self, metric: Metric | Ratio) -> MetricSeen:
+    def _read_metric(self, metric: Metric | Ratio) -> MetricSeen:
         cohort = self._cohort_of(PHASE, metric.unit)
         measured = cohort.measure(metric, so_far=self.population.is_provisional)
         sampler = Sampler(cohort, self._with_identified(measured.values, metric.unit), metric.quantile)
         sampler = replace(sampler, undiluted=undiluted_quantiles(sampler, metric))
         overall = sampler.pair()
-        seen = MetricSeen(
+        stats = MetricSeen(
             overall=overall,
-            declared=self._declared(sampler),
+            declared=self._sample_declared_periods(sampler),
             contrast=contrast_of(sampler, metric),
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=[*_trend(replace(sampler, undiluted=None), overall)],
             dominants=self._dominance(metric.unit).of_metric(sampler, metric),
-            alongside={rival: sampler.without(spans).pair() for rival, spans in self._without_rivals.items()},
+            alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},
         )
         if metric.unit:
-            seen = replace(seen, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
+            stats = replace(stats, entered=sum(map(len, cohort.groups)), arrivals=_arrivals(cohort, self._cohort))
         if metric.role == "primary":
             phase, known = self._entry_time(metric)
             unread = 0 if phase.until == ALWAYS.until else phase.length - known.length
-            seen = replace(seen, days=days_with_values(sampler, known), unread_days=unread / DAY)
+            stats = replace(stats, days=days_with_values(sampler, known), unread_days=unread / DAY)
         if metric.role != "other":
-            seen = replace(seen, final=self._final(sampler, metric, seen.coverage))
+            stats = replace(stats, final=self._sample_final_analysis(sampler, metric, stats.coverage))
         if metric.role != "other" or metric is ordered(cohort.history.contract)[0]:
-            seen = replace(seen, segments=self._segments(sampler, PHASE, metric.unit))
+            stats = replace(stats, segments=self._segments(sampler, PHASE, metric.unit))
         if metric.role != "other" and not any(is_awaited(part) and part.window_us > DAY for part in metric.parts):
-            seen = self._with_recent_traffic(seen, metric)
-        return seen
+            stats = self._with_recent_traffic(stats, metric)
+        return stats
 
     def _with_identified(self, values: Both[Values], unit: str | None) -> Both[Values]:
         if unit is None:
             return values
         counts = ((int(np.count_nonzero(group.id_hashes(unit))), len(group)) for group in self._cohort.groups)
-        return Both(*(replace(own, identified=count) for own, count in zip(values, counts, strict=True)))
+        return Both(*(replace(side, identified=count) for side, count in zip(values, counts, strict=True)))
 
     @cached_property
     def _dominance(self) -> Callable[[str | None], Dominance]:
@@ -117,8 +118,9 @@ class TrialReader:
         phase = Span(spans[0].since, spans[-1].until)
         return phase, phase.within(Span(0, known_until - metric.window_us))
 
-    def _with_recent_traffic(self, seen: MetricSeen, metric: Metric | Ratio) -> MetricSeen:
-        recent, segments = {}, []
+    def _with_recent_traffic(self, stats: MetricSeen, metric: Metric | Ratio) -> MetricSeen:
+        recent = {}
+        segments = []
         for scope, cohort in self._recent_cohorts(metric.unit).items():
             if not cohort.is_concurrent:
                 continue
@@ -126,16 +128,16 @@ class TrialReader:
             recent[scope] = sampler.pair()
             if scope == RECENT_SEGMENTS:
                 segments = self._segments(sampler, scope, metric.unit)
-        return replace(seen, recent=recent, recent_segments=segments)
+        return replace(stats, recent=recent, recent_segments=segments)
 
     @cached_property
-    def _undeclared(self) -> list[Span]:
+    def _undeclared_spans(self) -> list[Span]:
         periods = [period for period in self._periods if period.is_declared is False]
         return [Span(to_microseconds(period.from_), to_microseconds(period.until)) for period in periods]
 
     @cached_property
-    def _without_rivals(self) -> dict[str, list[Span]]:
-        """By other candidate: the times in which it was not compared with control."""
+    def _spans_without_rival(self) -> dict[str, list[Span]]:
+        """For each other candidate: the times in which that candidate was not compared with control."""
         spans = {}
         for rival in (name for name in self.population.candidates if name != self.candidate):
             periods = [period for period in self.population.cohort(rival).periods if period.weight]
@@ -143,22 +145,22 @@ class TrialReader:
             spans[rival] = [*map(Span, limits[::2], limits[1::2])]
         return spans
 
-    def _declared(self, sampler: Sampler) -> Pair | None:
-        return sampler.without(self._undeclared).pair() if self._undeclared else None
+    def _sample_declared_periods(self, sampler: Sampler) -> Pair | None:
+        return sampler.without(self._undeclared_spans).pair() if self._undeclared_spans else None
 
-    def _final(self, sampler: Sampler, metric: Metric | Ratio, coverage: Coverage) -> Pair | None:
+    def _sample_final_analysis(self, sampler: Sampler, metric: Metric | Ratio, coverage: Coverage) -> Pair | None:
         """Return the units that entered by the planned end, once all their values have come."""
         horizon = self.population.horizon
         if self.final_at is None:
             return None
 
-        # No window may be open, as after a full rollout, which drops those that it interrupts.
+        # If no window is open, there is nothing to wait for. A full rollout, for example, drops the open windows.
         last_value_at = self.final_at + (metric.window_us if coverage.pending_units else 0)
         if min(horizon.complete_until(part) for part in metric.parts) < last_value_at:
             return None
         if coverage.has_tail and to_microseconds(coverage.gaps[-1][0]) < self.final_at:
             return None
-        return sampler.without([*self._undeclared, Span(self.final_at, ALWAYS.until)]).pair()
+        return sampler.without([*self._undeclared_spans, Span(self.final_at, ALWAYS.until)]).pair()
 
     def _segments(self, sampler: Sampler, scope: str, unit: str | None) -> list[Segment]:
         return [Segment(attribute, value, sampler.pair(rows)) for attribute, value, rows in self._members(scope, unit)]
@@ -171,11 +173,11 @@ class TrialReader:
     def _recent_cohorts(self, unit: str | None) -> dict[str, Cohort]:
         return {scope: self._cohort_of(scope, unit) for scope in RECENT}
 
-    def _clean(self, metric: Metric | Ratio) -> Pair:
+    def _sample_without_incidents(self, metric: Metric | Ratio) -> Pair:
         cohort = self._cohort_of(PHASE, metric.unit)
         values = cohort.measure(metric, so_far=self.population.is_provisional).values
         incidents = (np.logical_or.reduce([group[mark] for mark in INCIDENTS.values()]) for group in cohort.groups)
-        clean = (replace(own, is_due=own.is_due & ~marked) for own, marked in zip(values, incidents, strict=True))
+        clean = (replace(side, is_due=side.is_due & ~marked) for side, marked in zip(values, incidents, strict=True))
         sampler = Sampler(cohort, Both(*clean), metric.quantile)
         return replace(sampler, undiluted=undiluted_quantiles(sampler, metric)).pair()
 
@@ -185,7 +187,7 @@ def units_per_day(group: Group, entered: Span) -> float:
     latest = group.rows_in(_last_third(entered))
     if latest.stop == latest.start:  # all have entered, and only return
         return 0.0
-    span = entered.within(Span(entered.until - LATELY, ALWAYS.until))
+    span = entered.within(Span(entered.until - ARRIVAL_RATE_WINDOW, ALWAYS.until))
     rows = group.rows_in(span)
     return float((rows.stop - rows.start) * DAY / span.length) if span.length > 1 else 0.0
 
@@ -195,7 +197,7 @@ def entry_span(groups: Sequence[Group]) -> Span | None:
     times = [group.entered_at for group in groups if len(group)]
     if not times:
         return None
-    return Span(min(int(each[0]) for each in times), max(int(each[-1]) for each in times) + 1)
+    return Span(min(int(entered_at[0]) for entered_at in times), max(int(entered_at[-1]) for entered_at in times) + 1)
 
 
 def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:
@@ -203,8 +205,9 @@ def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:
     span = entry_span(groups)
     if span is None or not sampler.cohort.is_concurrent:
         return
-    points = _FEW_POINTS if sum(map(len, groups)) > _LARGE else _POINTS
-    due = [len(values.is_due) - int(values.is_due[::-1].argmax()) for values in sampler.values]  # none after these
+    points = _TREND_POINTS_OF_LARGE_TEST if sum(map(len, groups)) > _LARGE_TEST_UNITS else _TREND_POINTS
+    # The number of units up to the last unit whose value is due.
+    due = [len(values.is_due) - int(values.is_due[::-1].argmax()) for values in sampler.values]
     pair_of = cache(lambda *counts: sampler.pair([slice(count) for count in counts]))
     for number in range(1, points):
         until = span.since + span.length * number // points
@@ -214,16 +217,19 @@ def _trend(sampler: Sampler, overall: Pair) -> Iterator[Point]:
 
 
 def _arrivals(others: Cohort, assigned: Cohort) -> float | None:
-    """Return how many new customers, or other such units, come per assigned unit; ever more of them only return."""
+    """Return how many new customers, or similar units, have recently come per assigned unit.
+
+    This rate falls over time, as more customers are returning customers.
+    """
     span = entry_span(assigned.groups)
     if span is None:
         return None
     lately = _last_third(span)
     new, units = (
-        sum(len(group.entered_at[group.rows_in(lately)]) for group in each.groups) for each in (others, assigned)
+        sum(len(group.entered_at[group.rows_in(lately)]) for group in cohort.groups) for cohort in (others, assigned)
     )
     return new / units
 
 
 def _last_third(span: Span) -> Span:
-    return Span(span.until - min(span.length // 3 + 1, LATELY), span.until)
+    return Span(span.until - min(span.length // 3 + 1, ARRIVAL_RATE_WINDOW), span.until)

@@ -1,5 +1,6 @@
-"""The four things that an experiment must prove before a candidate is expanded, one module each.
+"""The four things that an experiment must prove before a candidate is expanded.
 
-A proof is shown if nothing objects to it. An objection either breaks it, which pauses the rollout, or leaves it not
-shown yet, which continues the test.
+Start with `proof`; then `assignment`, `execution`, `evidence` and `safety` have one proof each. A proof is *shown* if
+it has no objection. An objection either *breaks* the proof, which pauses the rollout, or leaves it *not shown*, which
+continues the test.
 """

@@ -11,10 +11,10 @@ from readout.thresholds import UNDECLARED_TIME, UNDECLARED_WEIGHT
 
 def prove_assignment(assessment: Assessment) -> Proof:
     objections = [*_split_objections(assessment), *_balance_objections(assessment)]
-    return Proof("assignment", _figure(assessment), objections)
+    return Proof("assignment", _summarise(assessment), objections)
 
 
-def _figure(assessment: Assessment) -> str:
+def _summarise(assessment: Assessment) -> str:
     periods = [period for period in assessment.trial.periods if period.weight]
     units = assessment.trial.units
     figure = f"{units.control:,} against {units.candidate:,} units"

@@ -1,4 +1,4 @@
-"""Control: no signal holds the candidate, and no threshold, segment or recent traffic shows harm."""
+"""Safety (`control` in the JSON): no signal holds the candidate, and no threshold, segment or recent day shows harm."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -17,7 +17,7 @@ from readout.statistics import mean_reaches, quantile_reach
 
 
 class _Threshold(NamedTuple):
-    """What a rollback rule limits, over the whole phase."""
+    """The metric that a rollback rule limits, its sample over the whole phase, and its limits."""
 
     metric: Metric | Ratio
     sample: Sample | None
@@ -31,7 +31,7 @@ def prove_control(assessment: Assessment) -> Proof:
         *_threshold_objections(assessment),
         *find_hidden_harm(assessment),
     ]
-    return Proof("control", _figure(assessment), objections)
+    return Proof("control", _summarise(assessment), objections)
 
 
 def holds(signal: SignalSeen, variation: str) -> bool:
@@ -39,14 +39,13 @@ def holds(signal: SignalSeen, variation: str) -> bool:
     return signal.holds and signal.variation in {variation, None}
 
 
-def _figure(assessment: Assessment) -> str:
+def _summarise(assessment: Assessment) -> str:
     is_worse = any(assessment.verdict(metric) == "worse" for metric in assessment.deciding)
     if is_worse or not assessment.is_comparable:
         return "No signal is open, and no threshold is exceeded."
 
-    segments = len(
-        {(each.attribute, each.value) for seen in assessment.trial.metrics.values() for each in seen.segments}
-    )
+    all_segments = [segment for stats in assessment.trial.metrics.values() for segment in stats.segments]
+    segments = len({(segment.attribute, segment.value) for segment in all_segments})
     where = f"in {segments} segments or " if segments > 1 else ""
     when = "" if all(assessment.trial.calls.is_running) else " in which both variations ran"
     return f"No signal is open, and no harm shows {where}in the last 1, 3 and 7 days{when}."
@@ -74,21 +73,23 @@ def _threshold_objections(assessment: Assessment) -> Iterator[Objection]:
             continue
 
         errors = level.errors(sample.arm.count)
-        reach, _ = mean_reaches(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
+        bounds, _ = mean_reaches(sample.arm, sample.arm, errors, rare=float(threshold.metric.kind == "proportion"))
         if sample.ladder:
-            reach = quantile_reach(sample.ladder, errors)
+            bounds = quantile_reach(sample.ladder, errors)
 
-        if threshold.above is not None and reach.value - reach.down > threshold.above:
-            side, limit = "above", threshold.above
-        elif threshold.below is not None and reach.value + reach.up < threshold.below:
-            side, limit = "below", threshold.below
+        if threshold.above is not None and bounds.value - bounds.down > threshold.above:
+            side = "above"
+            limit = threshold.above
+        elif threshold.below is not None and bounds.value + bounds.up < threshold.below:
+            side = "below"
+            limit = threshold.below
         else:
             continue
         yield assessment.objection(
             "threshold",
             [threshold.metric.name],
             value=rule,
-            amount=amount(reach.value, threshold.metric.kind),
+            amount=amount(bounds.value, threshold.metric.kind),
             side=side,
             threshold=amount(limit, threshold.metric.kind),
             breaks=True,
@@ -105,7 +106,7 @@ def _threshold(assessment: Assessment, rule: RollbackRule) -> _Threshold | None:
             return _Threshold(share_metric(FAILURE_RATE), sample, rule.above)
         case MetricRule():
             [metric] = assessment.contract.metric(rule.metric).parts
-            # A value that still grows is too low so far.
+            # Before the test, windows are still open, so a growing value such as a sum is too low.
             may_be_low = assessment.observed.phase != "ab" and traits(metric.aggregate).grows
             sample = assessment.trial.metrics[metric.name].overall.candidate
             below = None if may_be_low else rule.below

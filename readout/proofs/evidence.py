@@ -21,31 +21,31 @@ def prove_evidence(assessment: Assessment) -> Proof:
     # Internal traffic shows whether every metric receives values.
     metrics = ordered(assessment.contract) if assessment.observed.phase == "internal" else assessment.deciding
 
-    by_sentence: dict[str, Objection] = {}  # metrics with the same fault share one
+    by_sentence: dict[str, Objection] = {}  # metrics with the same fault share one objection
     for metric in metrics:
-        if fault := _of_ruling(assessment, metric) or _of_coverage(assessment, metric):
+        if fault := _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric):
             shared = by_sentence.get(str(fault), fault)
             by_sentence[str(fault)] = replace(shared, metrics=[*shared.metrics, metric.name])
 
     objections = [*_unrelayed_records(assessment, metrics), *_missing_records(assessment), *by_sentence.values()]
-    return Proof("evidence", _figure(assessment, metrics), objections)
+    return Proof("evidence", _summarise(assessment, metrics), objections)
 
 
 def describe_gaps(assessment: Assessment) -> Iterator[str]:
     """Say which metrics have had no event, and which units are left out because a source did not cover them."""
-    silent = [
-        plain(metric.name)
-        for metric in assessment.deciding
-        for seen in [assessment.trial.metrics[metric.name]]
-        if isinstance(metric, Metric) and metric.reads == "outcome" and not seen.coverage.problem
-        if all(sample.arm and not sample.read for sample in seen.overall)
-    ]
+    silent = []
+    for metric in assessment.deciding:
+        stats = assessment.trial.metrics[metric.name]
+        reads_outcomes = isinstance(metric, Metric) and metric.reads == "outcome"
+        has_only_defaults = all(sample.arm and not sample.read for sample in stats.overall)
+        if reads_outcomes and has_only_defaults and not stats.coverage.problem:
+            silent.append(plain(metric.name))
     if silent:
         yield f"No event has come for {shortlist(silent)}, which counts as 0. If some were due, check the event's name."
 
     by_gaps: dict[str, list[str]] = {}
-    for name, seen in assessment.trial.metrics.items():
-        if gaps := [f"{moment(since)} to {moment(until)}" for since, until in seen.coverage.gaps]:
+    for name, stats in assessment.trial.metrics.items():
+        if gaps := [f"{moment(since)} to {moment(until)}" for since, until in stats.coverage.gaps]:
             by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
     for gaps_text, names in by_gaps.items():
         yield f"Unknown for lack of rows, in all variations: {shortlist(names)} of units from {gaps_text} UTC."
@@ -65,21 +65,21 @@ def describe_responses(assessment: Assessment) -> Iterator[str]:
 
 
 def describe_dominants(assessment: Assessment) -> Iterator[str]:
-    """Name the units and customers that change a verdict, where that is no objection."""
+    """Name the units and customers that change a verdict, unless the metric already has an objection."""
     for metric in ordered(assessment.contract):
         dominant = assessment.judgements[metric.name].ruling.dominant
-        if dominant and not (metric in assessment.deciding and _of_ruling(assessment, metric)):
-            yield str(replace(_of_dominant(assessment, metric, dominant), metrics=[metric.name]))
+        if dominant and not (metric in assessment.deciding and _verdict_objection(assessment, metric)):
+            yield str(replace(_influence_objection(assessment, metric, dominant), metrics=[metric.name]))
 
 
-def _figure(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
+def _summarise(assessment: Assessment, metrics: Sequence[Metric | Ratio]) -> str:
     covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
     refused = sum(assessment.refused) + assessment.observed.losses.unassigned + assessment.observed.losses.unrelayed
-    least = "" if covered == 1 else "at least "
+    qualifier = "" if covered == 1 else "at least "
     records = {0: "no record is", 1: "1 record is"}.get(refused, f"{refused:,} records are") + " missing"
     if assessment.observed.imported is not None:
         records = {0: "no row was", 1: "1 row was"}.get(refused, f"{refused:,} rows were") + " skipped"
-    figure = f"Each metric's source covers {least}{share(covered)} of the units; {records}."
+    figure = f"Each metric's source covers {qualifier}{share(covered)} of the units; {records}."
     if unexposed := sum(assessment.unexposed):
         figure += f" Units with outcomes before any exposure: {unexposed:,}."
     return figure
@@ -101,7 +101,8 @@ def _unrelayed_records(assessment: Assessment, metrics: Sequence[Metric | Ratio]
 
 
 def _missing_records(assessment: Assessment) -> Iterator[Objection]:
-    observed, losses = assessment.observed, assessment.observed.losses
+    observed = assessment.observed
+    losses = assessment.observed.losses
     if losses.unaccounted:
         yield assessment.objection("unaccounted", breaks=True)
 
@@ -120,7 +121,7 @@ def _missing_records(assessment: Assessment) -> Iterator[Objection]:
         yield assessment.objection("unused_column", text=text)
 
 
-def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:  # noqa: PLR0911 - one per cause
+def _verdict_objection(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:  # noqa: PLR0911 - one per cause
     """Return the objection for the cause of a metric's verdict, if that is a fault of its values."""
     ruling, comparison, _ = assessment.judgements[metric.name]
     coverage = assessment.trial.metrics[metric.name].coverage
@@ -135,7 +136,7 @@ def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | No
             known = min(sample.known for sample in comparison.pair if sample.arm)
             return assessment.objection("only_yes", share=1 - known, breaks=True)
         case "shortfall" if ruling.shortfall:
-            return _of_shortfall(assessment, metric, ruling.shortfall)
+            return _missing_data_objection(assessment, metric, ruling.shortfall)
         case "stopped_source" if where := ruling.silence:
             place = f"in the {where}" if isinstance(where, str) else f"for {where.attribute} {where.value}"
             return assessment.objection("silent_part", place=place, breaks=True)
@@ -145,22 +146,22 @@ def _of_ruling(assessment: Assessment, metric: Metric | Ratio) -> Objection | No
                 "stopped_source", variation=name, other=other, since=stop.since, breaks=stop.is_of_candidate
             )
         case "dominant" if ruling.dominant and ruling.verdict == "open" and assessment.observed.phase == "ab":
-            return _of_dominant(assessment, metric, ruling.dominant)
+            return _influence_objection(assessment, metric, ruling.dominant)
     return None
 
 
-def _of_shortfall(assessment: Assessment, metric: Metric | Ratio, shortfall: Shortfall) -> Objection:
-    """Return the objection to what one variation lacks."""
+def _missing_data_objection(assessment: Assessment, metric: Metric | Ratio, missing: Shortfall) -> Objection:
+    """Return the objection to missing data. It names failures or refusals if they explain over half of the gap."""
     observed = assessment.observed
-    other, name = assessment.names if shortfall.is_of_candidate else assessment.names[::-1]
-    has, other_has = shortfall.shares
+    other, name = assessment.names if missing.is_of_candidate else assessment.names[::-1]
+    has, other_has = missing.shares
     units = max(observed.units[name], 1)
     failed = sum(observed.marks.get(mark, {}).get(name, 0) for mark in ("failed", "cancelled")) / units
 
-    cause = f"lacks_{shortfall.lack}"
-    if shortfall.lack == "values" and failed > (1 - has) / 2:
+    cause = f"lacks_{missing.kind}"
+    if missing.kind == "values" and failed > (1 - has) / 2:
         cause = "lacks_answers"
-    elif shortfall.lack == "values" and observed.losses.refused.get(name, 0) / units > (1 - has) / 2:
+    elif missing.kind == "values" and observed.losses.refused.get(name, 0) / units > (1 - has) / 2:
         cause = "lacks_records"
     return assessment.objection(
         cause,
@@ -172,30 +173,30 @@ def _of_shortfall(assessment: Assessment, metric: Metric | Ratio, shortfall: Sho
         other_lacks=1 - other_has,
         failed=failed,
         unit=metric.unit,
-        breaks=shortfall.pauses,
+        breaks=missing.pauses,
     )
 
 
-def _of_dominant(assessment: Assessment, metric: Metric | Ratio, dominant: Dominant) -> Objection:
+def _influence_objection(assessment: Assessment, metric: Metric | Ratio, dominant: Dominant) -> Objection:
     without = assessment.judge_part(metric, dominant.others, assessment.standard(metric).level)
     row = effect_row(metric, assessment.names.candidate, without)
     whole = f"a variation's {dominant.whole}"
     return assessment.objection("dominant", dominant=dominant, share=dominant.share, whole=whole, row=row)
 
 
-def _of_coverage(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:
-    """Return for which units a metric's source has not delivered, if they are too many."""
-    seen = assessment.trial.metrics[metric.name]
-    if seen.overall.candidate.arm is None:
+def _coverage_objection(assessment: Assessment, metric: Metric | Ratio) -> Objection | None:
+    """Return an objection if a metric's source has not delivered for too many units."""
+    stats = assessment.trial.metrics[metric.name]
+    if stats.overall.candidate.arm is None:
         return assessment.objection("no_value_yet")
-    if not seen.coverage.gaps:
+    if not stats.coverage.gaps:
         return None
 
-    since, until = seen.coverage.gaps[-1]
+    since, until = stats.coverage.gaps[-1]
     is_provisional = assessment.observed.phase != "ab"
     delay = SOURCE_DELAY + timedelta(microseconds=metric.window_us if is_provisional else 0)
-    if seen.coverage.has_tail and until - since > delay:
-        stray_id = seen.coverage.stray_id
+    if stats.coverage.has_tail and until - since > delay:
+        stray_id = stats.coverage.stray_id
         return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
 
     uncovered = _uncovered_share(assessment, metric)

@@ -19,15 +19,16 @@ UNANSWERED: Final = share_metric("failed or cancelled calls", Margin(FAILURE_GAP
 
 def prove_execution(assessment: Assessment) -> Proof:
     objections = [*_outage_objections(assessment), *_failure_objections(assessment), *_route_objections(assessment)]
-    return Proof("execution", _figure(assessment), objections or [*_dilution_objections(assessment)])
+    return Proof("execution", _summarise(assessment), objections or [*_dilution_objections(assessment)])
 
 
-def _figure(assessment: Assessment) -> str:
-    calls, names = assessment.trial.calls, assessment.names
+def _summarise(assessment: Assessment) -> str:
+    calls = assessment.trial.calls
+    names = assessment.names
     control, candidate = calls.unanswered.overall
-    figure = _route_figure(assessment)
+    figure = _summarise_route(assessment)
 
-    # Whoever does not say what ran may not report failures either, and then 0% would be a guess.
+    # A service that does not report its route may not report failures either, so 0% would be a guess.
     if candidate.arm and (calls.unreported < 1 or _value(candidate) or _value(control)):
         figure += f"; {amount(_value(candidate), 'proportion')} of its requests failed or were cancelled"
         figure += f", against {amount(_value(control), 'proportion')} in {names.control}" if control.arm else ""
@@ -37,9 +38,10 @@ def _figure(assessment: Assessment) -> str:
     return f"{figure}."
 
 
-def _route_figure(assessment: Assessment) -> str:
+def _summarise_route(assessment: Assessment) -> str:
     """Say what was seen to run, and what is unchecked."""
-    calls, names = assessment.trial.calls, assessment.names
+    calls = assessment.trial.calls
+    names = assessment.names
     difference = calls.difference
     if calls.unreported == 1:
         return f"The route is unchecked, since {names.candidate}'s exposures do not say what ran"
@@ -65,16 +67,16 @@ def _outage_objections(assessment: Assessment) -> Iterator[Objection]:
         return
 
     usual = max(_value(calls.unanswered.overall.control), _value(calls.latest_unanswered.control))
-    if _at_least(assessment, calls.latest_unanswered.candidate) > usual + OUTAGE_SHARE:
+    if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual + OUTAGE_SHARE:
         yield assessment.objection("outage", share=_value(calls.latest_unanswered.candidate), breaks=True)
     if calls.own_route >= OWN_ROUTE_SHARE and _falls_back_lately(assessment):
         yield assessment.objection("falls_back", share=_value(calls.latest_fallbacks), breaks=True)
 
 
 def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
-    """Yield at most one objection. The failures of one customer or bot in control excuse none of the candidate's."""
-    seen = assessment.trial.calls.unanswered
-    for dominant, pair in [(None, seen.overall), *((dominant, dominant.others) for dominant in seen.dominants)]:
+    """Yield at most one objection. Failures of one customer or bot in control do not excuse the candidate."""
+    stats = assessment.trial.calls.unanswered
+    for dominant, pair in [(None, stats.overall), *((dominant, dominant.others) for dominant in stats.dominants)]:
         control, candidate = map(_value, pair)
         if assessment.is_comparable:
             is_worse = compare(pair, UNANSWERED, Standard(assessment.budget.calls())).finding == "worse"
@@ -84,7 +86,9 @@ def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
             is_suspect = candidate > OUTAGE_SHARE
 
         if is_worse or is_suspect:
-            cause = "fails" if not pair.control.arm else "fails_more_without" if dominant else "fails_more"
+            cause = "fails"
+            if pair.control.arm:
+                cause = "fails_more_without" if dominant else "fails_more"
             yield assessment.objection(
                 cause, share=candidate, control_share=control, dominant=dominant, breaks=is_worse
             )
@@ -92,19 +96,20 @@ def _failure_objections(assessment: Assessment) -> Iterator[Objection]:
 
 
 def _route_objections(assessment: Assessment) -> Iterator[Objection]:
-    calls, names = assessment.trial.calls, assessment.names
+    calls = assessment.trial.calls
+    names = assessment.names
     fallbacks = _value(calls.rates.get("fallback"))
-    instead = max(fallbacks, calls.control_route)
+    replaced_share = max(fallbacks, calls.control_route)
     drifted = assessment.observed.marks.get("route_drift", {}).get(names.control, 0)
     control_drift = drifted / max(assessment.observed.units[names.control], 1)
 
     if not assessment.trial.units.candidate:
         yield assessment.objection("no_exposure")
-    elif calls.own_route < OWN_ROUTE_SHARE and instead > OWN_ROUTE_SHARE / 2:
+    elif calls.own_route < OWN_ROUTE_SHARE and replaced_share > OWN_ROUTE_SHARE / 2:
         yield assessment.objection(
             "mostly_fallbacks" if fallbacks >= calls.control_route else "mostly_control",
             own=calls.own_route,
-            share=instead,
+            share=replaced_share,
             breaks=calls.own_route < DEAD_ROUTE_SHARE and assessment.trial.units.candidate >= MANY,
         )
     elif calls.own_route < OWN_ROUTE_SHARE:
@@ -118,7 +123,10 @@ def _route_objections(assessment: Assessment) -> Iterator[Objection]:
 
 
 def _models_that_never_ran(assessment: Assessment) -> list[str]:
-    """Return the new models if none ran, or the one that names its route. Others may be aliases or spares."""
+    """Return all new models if none of them ran, or else the route's main model if it never ran.
+
+    Other models that never ran may be aliases or spares.
+    """
     shares = assessment.trial.calls.difference.new_models
     unseen = [model for model, ran in shares.items() if not ran]
     if len(unseen) == len(shares):
@@ -129,7 +137,7 @@ def _models_that_never_ran(assessment: Assessment) -> list[str]:
 
 
 def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:
-    """Yield the metrics that must be shown to be no worse, and cannot be, because the variations ran too much alike."""
+    """Yield the metrics whose non-inferiority cannot be shown, because the variations ran too similar routes."""
     for metric in filter(has_margin, assessment.deciding):
         if assessment.judgements[metric.name].ruling.ground == "diluted":
             contrast = max(assessment.trial.metrics[metric.name].contrast, 0)
@@ -145,15 +153,15 @@ def _dilution_objections(assessment: Assessment) -> Iterator[Objection]:
 
 def _falls_back_lately(assessment: Assessment) -> bool:
     """Return whether most calls of the candidate's last day are shown to have used a fallback."""
-    return _at_least(assessment, assessment.trial.calls.latest_fallbacks) > 1 - OWN_ROUTE_SHARE
+    return _lower_limit(assessment, assessment.trial.calls.latest_fallbacks) > 1 - OWN_ROUTE_SHARE
 
 
-def _at_least(assessment: Assessment, sample: Sample) -> float:
+def _lower_limit(assessment: Assessment, sample: Sample) -> float:
     """Return the lower confidence limit of a share of recent calls."""
     if sample.arm is None or sample.arm.count < 2:  # noqa: PLR2004 - no variance
         return 0.0
-    reach, _ = mean_reaches(sample.arm, sample.arm, assessment.budget.recent(1).errors(sample.arm.count), rare=1)
-    return reach.value - reach.down
+    bounds, _ = mean_reaches(sample.arm, sample.arm, assessment.budget.recent(1).errors(sample.arm.count), rare=1)
+    return bounds.value - bounds.down
 
 
 def _value(sample: Sample | None) -> float:

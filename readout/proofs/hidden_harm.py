@@ -1,4 +1,4 @@
-"""Finds harm that the first windows of all units hide: in a segment, in recent traffic, or in a segment of that."""
+"""Finds harm that the overall result hides: in a segment, in recent traffic, or in a segment of recent traffic."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from readout.statistics import Level
 from readout.verdicts import Judgement, judge
 
 
-class _Part(NamedTuple):
+class _JudgedSegment(NamedTuple):
     """A segment with its judgement, over the whole test or in recent days."""
 
     segment: Segment
@@ -24,7 +24,7 @@ class _Part(NamedTuple):
 
 
 def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
-    """Yield the objections of segments, and then those of recent traffic."""
+    """Yield the objections about segments, and then the objections about recent traffic."""
     if assessment.observed.phase == "internal":
         return
 
@@ -35,11 +35,12 @@ def find_hidden_harm(assessment: Assessment) -> Iterator[Objection]:
         for objection in _in_recent_traffic(assessment, metric, assessment.trial.metrics[metric.name])
     ]
     for metric in assessment.deciding:
-        yield from _in_segments(assessment, metric, is_worse_lately=any(metric.name in each.metrics for each in recent))
+        is_worse_lately = any(metric.name in objection.metrics for objection in recent)
+        yield from _in_segments(assessment, metric, is_worse_lately=is_worse_lately)
     yield from recent
 
     unanswered = assessment.trial.calls.unanswered
-    if judge(UNANSWERED, MetricSeen(unanswered.overall), _recent_standard(assessment)).ruling.verdict != "worse":
+    if judge(UNANSWERED, MetricSeen(unanswered.overall), _recent_criteria(assessment)).ruling.verdict != "worse":
         yield from _in_recent_traffic(assessment, UNANSWERED, unanswered)
 
 
@@ -61,28 +62,38 @@ def harm_row(objection: Objection) -> HarmRow | None:
 
 
 def _in_segments(assessment: Assessment, metric: Metric | Ratio, *, is_worse_lately: bool) -> Iterator[Objection]:
-    """Yield one objection per segment: harm before doubt, and the whole test before its last days."""
-    seen, budget = assessment.trial.metrics[metric.name], assessment.budget
+    """Yield at most one objection per segment.
+
+    Shown harm has priority over doubt, and the whole test over its last days.
+    """
+    stats = assessment.trial.metrics[metric.name]
+    budget = assessment.budget
     is_worse = assessment.verdict(metric) == "worse"
     is_worse_lately |= is_worse
 
-    def judged(segments: Sequence[Segment], level: Level, days: str | None = None) -> list[_Part]:
-        return [_Part(segment, assessment.judge_part(metric, segment.pair, level), days) for segment in segments]
+    def judge_segments(segments: Sequence[Segment], level: Level, days: str | None = None) -> list[_JudgedSegment]:
+        return [
+            _JudgedSegment(segment, assessment.judge_part(metric, segment.pair, level), days) for segment in segments
+        ]
 
-    recent_level = budget.recent(sum(len(each.recent_segments) for each in assessment.trial.metrics.values()))
-    lately = judged(seen.recent_segments, recent_level, RECENT_SEGMENTS)
-    harmed = _harmed(judged(seen.segments, budget.segments(assessment.segment_count)), is_worse_overall=is_worse)
-    harmed += _harmed(lately, is_worse_overall=is_worse_lately)
+    recent_level = budget.recent(
+        sum(len(metric_stats.recent_segments) for metric_stats in assessment.trial.metrics.values())
+    )
+    lately = judge_segments(stats.recent_segments, recent_level, RECENT_SEGMENTS)
+    harmed = _find_harmed_segments(
+        judge_segments(stats.segments, budget.segments(assessment.segment_count)), is_worse_overall=is_worse
+    )
+    harmed += _find_harmed_segments(lately, is_worse_overall=is_worse_lately)
 
-    suspects = [] if is_worse else judged(seen.segments, budget.segments_in_one_look(assessment.segment_count))
+    suspects = [] if is_worse else judge_segments(stats.segments, budget.segments_in_one_look(assessment.segment_count))
     suspects += [] if is_worse_lately else lately
     doubtful = [part for part in suspects if _is_doubtful(part.judgement, metric)]
 
-    named = set()
+    reported = set()
     for cause, parts in (("segment", harmed), ("doubtful_segment", doubtful)):
         for segment, judgement, days in parts:
-            if (segment.attribute, segment.value) not in named:
-                named.add((segment.attribute, segment.value))
+            if (segment.attribute, segment.value) not in reported:
+                reported.add((segment.attribute, segment.value))
                 yield assessment.objection(
                     cause,
                     [metric.name],
@@ -94,10 +105,12 @@ def _in_segments(assessment: Assessment, metric: Metric | Ratio, *, is_worse_lat
                 )
 
 
-def _harmed(parts: Sequence[_Part], *, is_worse_overall: bool) -> list[_Part]:
+def _find_harmed_segments(parts: Sequence[_JudgedSegment], *, is_worse_overall: bool) -> list[_JudgedSegment]:
     """Return the segments in which a metric is worse.
 
-    If it is worse for all units together, a segment is to blame only if the largest other one of its attribute is fine.
+    If the metric is also worse overall, a segment is blamed only if the harm is confined to it: the largest segment of
+    the same attribute that is not worse must have a good verdict. For example, `plan=pro` is blamed only if `plan=free`
+    is as good or better.
     """
 
     def is_confined(attribute: str) -> bool:
@@ -108,13 +121,13 @@ def _harmed(parts: Sequence[_Part], *, is_worse_overall: bool) -> list[_Part]:
     return [part for part in worse if not is_worse_overall or is_confined(part.segment.attribute)]
 
 
-def _in_recent_traffic(assessment: Assessment, metric: Metric | Ratio, seen: MetricSeen) -> Iterator[Objection]:
+def _in_recent_traffic(assessment: Assessment, metric: Metric | Ratio, stats: MetricSeen) -> Iterator[Objection]:
     """Yield at most one objection, for the shortest time that shows harm."""
-    if seen.coverage.problem or assessment.circumstances_of_parts.is_guessed:
+    if stats.coverage.problem or assessment.circumstances_of_parts.is_guessed:
         return
 
-    standard = _recent_standard(assessment)
-    judgements = {days: judge(metric, MetricSeen(pair), standard) for days, pair in seen.recent.items()}
+    criteria = _recent_criteria(assessment)
+    judgements = {days: judge(metric, MetricSeen(pair), criteria) for days, pair in stats.recent.items()}
     worse = [days for days, judgement in judgements.items() if judgement.ruling.verdict == "worse"]
     doubtful = [days for days, judgement in judgements.items() if _is_doubtful(judgement, metric)]
     if days := next(iter(worse or doubtful), None):
@@ -123,11 +136,11 @@ def _in_recent_traffic(assessment: Assessment, metric: Metric | Ratio, seen: Met
         yield assessment.objection(cause, [metric.name], value=days, row=row, breaks=bool(worse))
 
 
-def _recent_standard(assessment: Assessment) -> Standard:
+def _recent_criteria(assessment: Assessment) -> Standard:
     return Standard(assessment.budget.recent(len(assessment.deciding) + 1))  # and one for failed calls
 
 
 def _is_doubtful(judgement: Judgement, metric: Metric | Ratio) -> bool:
-    """Return whether harm is likely to be beyond the margin. That is no reason to pause, but none to expand either."""
-    verdict, ground, *_ = judgement.ruling
-    return verdict in {"open", "worse"} and ground != "guessed" and looks_worse(judgement.comparison, metric)
+    """Return whether harm is likely to be beyond the margin. That prevents an expansion, but causes no pause."""
+    verdict, cause, *_ = judgement.ruling
+    return verdict in {"open", "worse"} and cause != "guessed" and looks_worse(judgement.comparison, metric)

@@ -15,7 +15,7 @@ class Proof:
 
     name: ProofName
     figure: str
-    """What shows it, if nothing objects."""
+    """The summary that is shown if there is no objection."""
     objections: Sequence[Objection]
 
     @property

@@ -1,4 +1,4 @@
-"""How one unit counts in the readout, by the code that selects the readout's units."""
+"""Determines how one unit counts in the readout, using the same code that selects the readout's units."""
 
 import time
 from collections.abc import Callable, Iterable
@@ -27,7 +27,7 @@ class UnitValue(NamedTuple):
 
     value: float | None
     has_ended: bool
-    """Whether its window has."""
+    """Whether the metric's window has ended."""
     left_out: LeftOut | None = None
 
 
@@ -38,7 +38,7 @@ class UnitEntry:
     population: Population
     unit_id: str
     attribute: str | None
-    """It names the unit, such as a customer; None for an assigned unit."""
+    """The attribute that names the unit, such as `customer_id`; None for an assigned unit."""
     variation: str | None
     """None if the unit has no entry."""
 
@@ -62,9 +62,10 @@ class UnitEntry:
     def is_compared(self) -> bool:
         """Whether the unit has weight in any comparison. It has none if it entered after a rollback, for example."""
         for cohort in self._cohorts(self.attribute):
-            side, since = cohort.names.index(self.variation), self.population.candidates[cohort.names.candidate]
-            own = self.population.entries(since, self.attribute, self.unit_id).group(cohort.names[side], PHASE)
-            if cohort.weights[side][np.searchsorted(cohort.groups[side].entered_at, own.entered_at)].any():
+            side = cohort.names.index(self.variation)
+            since = self.population.candidates[cohort.names.candidate]
+            unit_group = self.population.entries(since, self.attribute, self.unit_id).group(cohort.names[side], PHASE)
+            if cohort.weights[side][np.searchsorted(cohort.groups[side].entered_at, unit_group.entered_at)].any():
                 return True
         return not self.population.candidates
 
@@ -85,7 +86,8 @@ class UnitEntry:
         return bool(self._group[mark][0])
 
     def value(self, metric: Metric) -> UnitValue:
-        population, group = self.population, self._group
+        population = self.population
+        group = self._group
         known_until = np.min(population.horizon.known_until(metric, group["partition"]))
         has_ended = bool(group.entered_at[0] + metric.window_us <= known_until)
 
@@ -101,7 +103,9 @@ class UnitEntry:
         ):
             return UnitValue(None, has_ended)
 
-        reasons = [self._why_left_out(each, metric, group.entered_at[rows[0]]) for each in self._cohorts(metric.unit)]
+        reasons = [
+            self._why_left_out(cohort, metric, group.entered_at[rows[0]]) for cohort in self._cohorts(metric.unit)
+        ]
         if reasons and all(reasons):
             return UnitValue(None, has_ended, reasons[0])
         value = values_of(group, metric, np.ones(len(group), bool)).means[rows[0]]

@@ -25,7 +25,7 @@ from unit_metrics.views import query_unit, reading
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
 _WINDOWS: Final = (_HERE / "windows.sql").read_text(encoding="utf-8")
-_ALIKE: Final = """
+_SIMILAR_IDS: Final = """
     WITH units AS (
         SELECT unit_id FROM facts
         UNION
@@ -48,15 +48,15 @@ def path_of(lake: str | Path, unit: str, progress: Progress = no_progress) -> Pa
     progress("Finding records", None)
     by_flag, windows, flags_with_other_units = query_unit(lake, partial(_find_unit, unit), unit)
     flags: list[UnderFlag] = []
-    # It takes a pass over a flag's events to find a customer, so only an ID that may be one is looked for.
+    # Finding a customer takes a pass over a flag's events, so it is done only if the ID may be a customer's.
     without_flag = [row for row in next(iter(by_flag.values()), []) if row["fate"] == "by_unit"]
     for key in flags_with_other_units if without_flag or by_flag.keys() <= {None} else ():
         read = partial(as_other_units, Found(unit, key, by_flag.get(key, without_flag)), progress)
-        with reading(lake, read, flag=key, flag_views=False) as own:
-            flags += own
+        with reading(lake, read, flag=key, flag_views=False) as results:
+            flags += results
     as_other = {under.flag_key for under in flags}
 
-    if flags:  # its events without a flag are shown there
+    if flags:  # these results already show the unit's events without a flag
         rest = [row for row in by_flag.pop(None, []) if row["fate"] != "by_unit"]
         by_flag |= {None: rest} if rest else {}
 
@@ -65,8 +65,8 @@ def path_of(lake: str | Path, unit: str, progress: Progress = no_progress) -> Pa
             records = msgspec.convert(rows, list[RecordOfUnit])
             flags.append(UnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
             continue
-        found = Found(unit, flag_key, rows, [window for window in windows if window["flag_key"] == flag_key])
-        with reading(lake, partial(as_assigned_unit, found, progress), flag=flag_key, flag_views=False) as under:
+        unit_rows = Found(unit, flag_key, rows, [window for window in windows if window["flag_key"] == flag_key])
+        with reading(lake, partial(as_assigned_unit, unit_rows, progress), flag=flag_key, flag_views=False) as under:
             if under.windows or under.counts_as or flag_key not in as_other:
                 flags.append(under)
 
@@ -76,12 +76,14 @@ def path_of(lake: str | Path, unit: str, progress: Progress = no_progress) -> Pa
 
 
 def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> tuple[_ByFlag, list[Row], list[str]]:
-    """Return the unit's records by flag, its windows, and the flags with a metric on another unit than they assign."""
+    """Return the unit's records by flag, its windows, and the flags that have a metric per customer or similar."""
     texts = connection.sql(
         "SELECT DISTINCT ON (flag_key) contract_version, text FROM source.contracts ORDER BY flag_key, rowid DESC"
     )
     contracts = (stored_contract(contract_name(version), text.encode()) for version, text in texts.fetchall())
-    with_other_units = [each.flag_key for each in contracts if any(metric.unit for metric in each.all_metrics)]
+    with_other_units = [
+        contract.flag_key for contract in contracts if any(metric.unit for metric in contract.all_metrics)
+    ]
     records, windows = (_rows(connection, query, unit=unit) for query in (_RECORDS, _WINDOWS))
     return _records_by_flag(records, windows, flag_keys(connection)), windows, with_other_units
 
@@ -91,12 +93,12 @@ def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known: Coll
 
     by_flag: _ByFlag = {key: [] for key in keys}
     for row in records:
-        under: Sequence[str | None] = [None]
+        record_flags: Sequence[str | None] = [None]
         if row["flag_key"] in known:
-            under = [row["flag_key"]]
-        elif row["fate"] == "by_unit" or len(keys) == 1:  # counts for all, or most likely belongs to the only one
-            under = keys or [None]
-        for key in under:
+            record_flags = [row["flag_key"]]
+        elif row["fate"] == "by_unit" or len(keys) == 1:  # counts for all flags, or probably belongs to the only flag
+            record_flags = keys or [None]
+        for key in record_flags:
             by_flag.setdefault(key, []).append(row)
     return by_flag
 
@@ -104,22 +106,22 @@ def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known: Coll
 def about_unknown(lake: str | Path, unit: str) -> str:
     """Say why the lake has no record of a unit: nothing was read yet, its partition was not, or the ID is misspelt."""
     manifests = newest_manifests(open_storage(str(lake)))
-    topics = [topic for each in manifests for topic in each.topics.values()]
+    topics = [topic for manifest in manifests for topic in manifest.topics.values()]
     nothing = f"the lake has no record of {unit}"
     if not any(topic.next_offset > topic.first_offset for topic in topics):
         return f"{nothing}, nor of any other unit yet; see: evidence status"
     partition = int(murmur2_partition([unit], max(topic.partitions for topic in topics))[0])
-    if partition not in {each.partition for each in manifests}:
+    if partition not in {manifest.partition for manifest in manifests}:
         return f"{nothing}: its partition, {partition}, has no checkpoint yet; see: evidence status"
-    with reading(lake, lambda connection: _rows(connection, _ALIKE, unit=unit), flag_views=False) as alike:
+    with reading(lake, lambda connection: _rows(connection, _SIMILAR_IDS, unit=unit), flag_views=False) as alike:
         if alike:
             return f"{nothing}; similar ones: {', '.join(row['unit_id'] for row in alike)}"
-    since = max((horizon.events_since for each in manifests for horizon in each.horizons.values()), default=0)
+    since = max((horizon.events_since for manifest in manifests for horizon in manifest.horizons.values()), default=0)
     old = f", unless it is from before {format_time(since)[:10]}: older records were deleted" if since else ""
     return f"{nothing}; check the ID{old}"
 
 
 def _rows(connection: duckdb.DuckDBPyConnection, query: str, **parameters: str) -> list[Row]:
     """Return the rows of a query by column name."""
-    found = connection.sql(query, params=parameters or None).to_arrow_table()
-    return found.to_pylist(maps_as_pydicts="strict")  # type: ignore[no-any-return]
+    table = connection.sql(query, params=parameters or None).to_arrow_table()
+    return table.to_pylist(maps_as_pydicts="strict")  # type: ignore[no-any-return]

@@ -1,5 +1,5 @@
 -- A row is a record of the unit $unit, from the table that has it.
-WITH found AS (
+WITH unit_records AS (
     SELECT
         'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
         fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile, settings,
@@ -16,7 +16,7 @@ WITH found AS (
     UNION ALL BY NAME
     SELECT
         'unjoined' AS fate, reason, topic, partition, "offset", event_time AS time, flag_key, variation,
-        -- Of a published event; NULL if it is in an envelope.
+        -- Older rows have these fields only in the raw value. They are NULL if that value is in an envelope.
         coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
         coalesce(trace_id, TRY(json_extract_string(value, '$.traceId'))) AS trace_id,
         kind, "values", model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed,
@@ -53,7 +53,7 @@ judged AS (
                 ORDER BY "values"['evidence.version'] DESC NULLS LAST, time, reason NULLS FIRST, "offset"
             ) > 1
         ) AS is_counted
-    FROM found
+    FROM unit_records
 )
 SELECT judged.* REPLACE (coalesce(judged.kind, topics.kind) AS kind)
 FROM judged

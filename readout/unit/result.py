@@ -1,4 +1,4 @@
-"""What `evidence unit` finds out; the fields are those of its JSON."""
+"""The result of `evidence unit`. The field names are also the names in its JSON."""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -12,10 +12,10 @@ LeftOut = Literal["uncovered", "interrupted"]
 
 
 class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
-    """A record, and what became of it. What the lake does not keep of a record is null."""
+    """A record and its fate. Fields that the lake does not keep are null."""
 
     time: datetime
-    """When it happened; for refused records Kafka's time."""
+    """The event time; for a refused record, the time of the Kafka record."""
     topic: str
     partition: int
     offset: int
@@ -43,12 +43,12 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def place(self) -> str:
-        """Where the record is, as `evidence dlq show` takes it."""
+        """The record's position in Kafka, in the form that `evidence dlq show` takes."""
         return f"{self.topic}/{self.partition}/{self.offset}"
 
 
 class Window(msgspec.Struct, frozen=True, kw_only=True):
-    """A metric window: a fact, or an open one."""
+    """A metric window, either closed as a fact or still open."""
 
     variation: str
     start: datetime
@@ -59,7 +59,7 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int | None
     marks: Sequence[str]
     metrics: Mapping[str, float]
-    """Those of the fact."""
+    """The metric values of the fact."""
 
 
 class MetricOfUnit(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,15 +68,15 @@ class MetricOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     kind: str
     unit: str | None
-    """The attribute that names whose events the metric reads; null if it reads those of the unit itself."""
+    """The attribute that names the metric's unit, such as `customer_id`; null for the assigned unit."""
     value: float | None
     known: datetime
-    """When its own window ends."""
+    """When the metric's window ends."""
     is_known: bool
     problem: str | None
     """Why the table that the metric reads gives no value."""
     records: Sequence[str]
-    """Where the records are that the value is from."""
+    """The positions of the records that the value comes from."""
     is_deleted: bool = False
     """Whether there is no value because events of that time were deleted."""
     measured_in: str | None = None
@@ -88,11 +88,11 @@ class UnderFlag(msgspec.Struct, frozen=True, kw_only=True):
     """The unit under one flag."""
 
     flag_key: str | None
-    """None for records that name no flag that the lake knows, if the unit is not under exactly one."""
+    """None for records that name no known flag. If the unit has exactly one flag, such records are shown under it."""
     counts_as: str | None
     """The variation that it counts for in the readout; null if it does not count."""
     why: str
-    """Why it does not count, or what to know of it."""
+    """Why the unit does not count, or caveats if it does."""
     windows: Sequence[Window] = ()
     metrics: Sequence[MetricOfUnit] = ()
     records: Sequence[RecordOfUnit] = ()

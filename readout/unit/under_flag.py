@@ -22,7 +22,7 @@ Row = Mapping[str, Any]
 
 
 class Found(NamedTuple):
-    """What the lake has of a unit under one flag."""
+    """The records and windows of a unit under one flag."""
 
     unit: str
     flag_key: str
@@ -30,15 +30,15 @@ class Found(NamedTuple):
     windows: Sequence[Row] = ()
 
 
-def as_assigned_unit(found: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnderFlag:
+def as_assigned_unit(unit_rows: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> UnderFlag:
     """Return how an ID counts as the unit that the flag assigns."""
-    unit, flag_key, rows, _ = found
+    unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
     configure_for_entries(connection)
     history = History.read(connection, flag_key)
-    lengths = {each.contract.version: _span(each.contract.window_us) for each in history.versions}
-    ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in found.windows]
-    windows = [msgspec.convert({**row, "end": end}, Window) for row, end in zip(found.windows, ends, strict=True)]
+    lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
+    ends = [row["end"] or row["start"] + lengths[row["contract_version"]] for row in unit_rows.windows]
+    windows = [msgspec.convert({**row, "end": end}, Window) for row, end in zip(unit_rows.windows, ends, strict=True)]
 
     entry = UnitEntry.read(connection, history, unit, None, progress)
     if entry.variation is None or not entry.is_compared:
@@ -46,11 +46,11 @@ def as_assigned_unit(found: Found, progress: Progress, connection: duckdb.DuckDB
         return UnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
 
     events_since = to_datetime(entry.population.horizon.events_since)
-    answered = entry.has("answered") or any((each.fate, each.kind) == ("by_unit", "outcome") for each in records)
-    is_open = entry.entered_at + _span(history.contract.window_us) > entry.known_until
+    answered = entry.has("answered") or any((record.fate, record.kind) == ("by_unit", "outcome") for record in records)
+    is_open = entry.entered_at + _duration(history.contract.window_us) > entry.known_until
     incidents = [text for mark, text in CAVEATS.items() if entry.has(mark)]
-    kept = [row for row in rows if not entry.is_from_outage(row["time"])]
-    if len(kept) < len(rows):
+    counted_rows = [row for row in rows if not entry.is_from_outage(row["time"])]
+    if len(counted_rows) < len(rows):
         incidents.append(OUTAGE)
     metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric)]
     return UnderFlag(
@@ -64,14 +64,14 @@ def as_assigned_unit(found: Found, progress: Progress, connection: duckdb.DuckDB
             events_since=events_since if entry.entered_at < events_since else None,
         ),
         windows=windows,
-        metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics],
+        metrics=[_metric_of_unit(metric, entry, counted_rows) for metric in metrics],
         records=records,
     )
 
 
-def as_other_units(found: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> list[UnderFlag]:
-    """Return how an ID counts as the unit of some metrics, such as a customer; nothing if no exposure names it so."""
-    unit, flag_key, rows, _ = found
+def as_other_units(unit_rows: Found, progress: Progress, connection: duckdb.DuckDBPyConnection) -> list[UnderFlag]:
+    """Return how an ID counts as a metric's own unit, such as a customer; nothing if no exposure has that ID."""
+    unit, flag_key, rows, _ = unit_rows
     configure_for_entries(connection)
     history = History.read(connection, flag_key)
     metrics = [metric for metric in ordered(history.contract) if isinstance(metric, Metric) and metric.unit]
@@ -81,12 +81,14 @@ def as_other_units(found: Found, progress: Progress, connection: duckdb.DuckDBPy
     for attribute in dict.fromkeys(metric.unit for metric in metrics):
         entry = UnitEntry.read(connection, history, unit, attribute, progress)
         if entry.variation is not None and entry.is_compared:
-            kept = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
+            counted_rows = [row for row in rows if row["fate"] == "by_unit" and not entry.is_from_outage(row["time"])]
             under = UnderFlag(
                 flag_key=flag_key,
                 counts_as=entry.variation,
                 why=as_other_unit(attribute or "", entry.assigned_id, entry.entered_at),
-                metrics=[_metric_of_unit(metric, entry, kept) for metric in metrics if metric.unit == attribute],
+                metrics=[
+                    _metric_of_unit(metric, entry, counted_rows) for metric in metrics if metric.unit == attribute
+                ],
                 records=records,
             )
             results.append(under)
@@ -108,10 +110,10 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
         kind=metric.kind,
         unit=metric.unit,
         value=value,
-        known=entry.entered_at + _span(metric.window_us),
+        known=entry.entered_at + _duration(metric.window_us),
         is_known=is_known,
         problem=horizon.unread.get(metric.name),
-        records=[msgspec.convert(row, RecordOfUnit).place for row in _decisive(metric, read)],
+        records=[msgspec.convert(row, RecordOfUnit).place for row in _deciding_records(metric, read)],
         is_deleted=entry.entered_at < to_datetime(horizon.events_since) and value is None and metric.table is None,
         measured_in=metric.measured_in,
         left_out=left_out,
@@ -120,14 +122,13 @@ def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> Me
 
 def _reads(metric: Metric, row: Row, entered_at: datetime) -> bool:
     """Return whether a metric reads a record of the unit."""
-    named = row["guardrail"] if metric.reads == "guardrail" else row["event"]
-    return (
-        row["is_counted"]
-        and (row["kind"], named) == (metric.reads, metric.event)
-        and _span(metric.least_age) <= row["time"] - entered_at < _span(metric.window_us)
-        and (metric.field is None or metric.field in (row["values"] or {}))
-        and all(condition.holds(*_fields_of(row)) for condition in metric.where)
-    )
+    event_name = row["guardrail"] if metric.reads == "guardrail" else row["event"]
+    if not row["is_counted"] or (row["kind"], event_name) != (metric.reads, metric.event):
+        return False
+
+    is_in_window = _duration(metric.least_age) <= row["time"] - entered_at < _duration(metric.window_us)
+    has_field = metric.field is None or metric.field in (row["values"] or {})
+    return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
 
 
 def _fields_of(row: Row) -> tuple[dict[str, str], dict[str, float]]:
@@ -141,8 +142,8 @@ def _fields_of(row: Row) -> tuple[dict[str, str], dict[str, float]]:
     return texts, numbers
 
 
-def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
-    """Return the records that the value is from: one of them, unless it is computed from all."""
+def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
+    """Return the records that the value comes from: one for an aggregate such as `last`, and all for a sum or mean."""
 
     def value(row: Row) -> float:
         return 1.0 if metric.field is None else float(row["values"][metric.field])
@@ -162,5 +163,5 @@ def _decisive(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
             return rows
 
 
-def _span(microseconds: int) -> timedelta:
+def _duration(microseconds: int) -> timedelta:
     return timedelta(microseconds=microseconds)

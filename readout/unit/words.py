@@ -1,6 +1,6 @@
-"""What is said of a unit, the same on the terminal and on the page.
+"""The texts about a unit, the same on the terminal and on the page.
 
-Whether it counts in the readout, and why not; then its records and the ends of its metric windows, in order of time.
+They say whether the unit counts in the readout, and list its records and the ends of its metric windows by time.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -46,7 +46,7 @@ CAVEATS: Final[Mapping[str, str]] = {
     "crossover": "it met another variation later",
     "variation_mismatch": "a record names a variation that it was not exposed to, and is not in the metrics",
 }
-"""By column of an entry."""
+"""The caveat for each incident, by its column in the entries."""
 
 OUTAGE: Final = "its records from an outage are left out, with the outcomes of calls made during it"
 
@@ -93,7 +93,7 @@ def numbers(under: UnderFlag, metric: MetricOfUnit) -> str:
 
 
 def yes_or_no(value: float) -> str:
-    """Return a value that is mostly 1 or 0."""
+    """Format 1 as "yes", 0 as "no", and any other value as a number."""
     return {1.0: "yes", 0.0: "no"}.get(value, f"{value:g}")
 
 
@@ -140,8 +140,8 @@ class Line(NamedTuple):
     brackets: str
     """A character for each window at that time, `┌` where it begins and `└` where it ends."""
     number: int | None
-    """Of the record, from 1 on; None for the end of a window."""
-    what: str
+    """The record's number, starting at 1; None for the end of a window."""
+    kind: str
     fate: str
     details: str
     trace_id: str | None = None
@@ -153,12 +153,16 @@ def timeline(under: UnderFlag) -> Iterator[Line]:
     entries += [(record.time, record) for record in under.records]
     entries.sort(key=itemgetter(0))  # the end of a window does not belong to it
     numbers = count(1)
-    for (time, of), brackets in zip(entries, _brackets(entries, under.windows), strict=True):
-        if isinstance(of, Window):
-            yield Line(time, brackets, None, "window", "", f"{of.variation} · {'ends' if of.is_open else 'ended'}")
+    for (time, entry), brackets in zip(entries, _brackets(entries, under.windows), strict=True):
+        if isinstance(entry, Window):
+            yield Line(
+                time, brackets, None, "window", "", f"{entry.variation} · {'ends' if entry.is_open else 'ended'}"
+            )
         else:
-            details = " · ".join(filter(None, _details(of)))
-            yield Line(time, brackets, next(numbers), of.kind or "", of.fate.replace("_", " "), details, of.trace_id)
+            details = " · ".join(filter(None, _details(entry)))
+            yield Line(
+                time, brackets, next(numbers), entry.kind or "", entry.fate.replace("_", " "), details, entry.trace_id
+            )
 
 
 def _brackets(entries: Sequence[tuple[datetime, RecordOfUnit | Window]], windows: Sequence[Window]) -> Iterator[str]:
@@ -166,16 +170,24 @@ def _brackets(entries: Sequence[tuple[datetime, RecordOfUnit | Window]], windows
     lanes: list[list[tuple[int, int]]] = []
     for window in windows:
         begin = next(number for number, (time, _) in enumerate(entries) if time >= window.start)
-        end = next(number for number, (_, of) in enumerate(entries) if of is window)
+        end = next(number for number, (_, entry) in enumerate(entries) if entry is window)
         free = next((lane for lane in lanes if lane[-1][1] < begin), None)
         if free is None:
             lanes.append(free := [])
         free.append((begin, end))
+
     for number in range(len(entries)):
-        beside = (next((each for each in lane if each[0] <= number <= each[1]), None) for lane in lanes)
-        yield "".join(
-            " " if not each else "┌" if number == each[0] else "└" if number == each[1] else "│" for each in beside
-        )
+        yield "".join(_bracket_at(number, lane) for lane in lanes)
+
+
+def _bracket_at(number: int, lane: Sequence[tuple[int, int]]) -> str:
+    """Return a lane's character on a line, given the first and last line of each window in the lane."""
+    for begin, end in lane:
+        if number == begin:
+            return "┌"
+        if begin < number <= end:
+            return "└" if number == end else "│"
+    return " "
 
 
 def _details(record: RecordOfUnit) -> Iterator[str | None]:
@@ -194,4 +206,5 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
         yield record.severity
         yield "confirmed" if record.confirmed else "not confirmed"
     else:
-        yield ", ".join(f"{name} {value:g}" for name, value in (record.values or {}).items()) or record.event
+        values = record.values or {}
+        yield ", ".join(f"{name} {value:g}" for name, value in values.items()) or record.event

@@ -1,1 +1,4 @@
-"""Web pages: readouts, the overview, units and backtests."""
+"""The web pages: readouts, the overview, signals, dead letters, units and backtests.
+
+Start with `page`, which renders a readout as one file. `site` renders the pages that only `evidence serve` has.
+"""

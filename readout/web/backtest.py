@@ -15,29 +15,37 @@ _HEIGHT: Final = 200
 def page(backtest: Json) -> str:
     begin, end = (datetime.fromisoformat(backtest[name]) for name in ("from", "until"))
 
-    def across(time: str) -> float:
+    def x_position(time: str) -> float:
         return round((datetime.fromisoformat(time) - begin) / (end - begin) * _WIDTH, 1)
 
     def curves(rule: Json) -> Iterator[str]:
-        """Yield the path of each variation, that of the worst one last."""
+        """Yield the SVG path of each variation, with the worst variation last."""
         worst = rule["reached"]["value"]
         for curve in sorted(rule["curves"], key=lambda curve: worst in {point["value"] for point in curve["points"]}):
-            pen, path = "M", ""
+            command = "M"
+            path = ""
             for point in curve["points"]:
                 if point["value"] is None:
-                    pen = "M"
+                    command = "M"
                 else:
-                    path += f"{pen}{across(point['at'])},{_down(rule, point['value'])}"
-                    pen = "L"
+                    path += f"{command}{x_position(point['at'])},{_y_position(rule, point['value'])}"
+                    command = "L"
             yield path
 
     return from_template(
-        "backtest.html", backtest=backtest, words=words, curves=curves, across=across, down=_down, height=_HEIGHT
+        "backtest.html",
+        backtest=backtest,
+        words=words,
+        curves=curves,
+        across=x_position,
+        down=_y_position,
+        height=_HEIGHT,
     )
 
 
-def _down(rule: Json, value: float) -> float:
+def _y_position(rule: Json, value: float) -> float:
     """Return how far down a value is in the chart of its rule. Values below 0 are drawn at the bottom."""
-    values = [point["value"] or 0 for curve in rule["curves"] for point in curve["points"]]
+    points = [point for curve in rule["curves"] for point in curve["points"]]
+    values = [point["value"] or 0 for point in points]
     top = float(max([*values, 1.25 * rule["limit"]])) or 1
     return round(_HEIGHT * (1 - max(value, 0) / top), 1)

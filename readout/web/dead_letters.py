@@ -42,15 +42,15 @@ class DeadLetterCount(NamedTuple):
 
     reason: str
     flag_key: str | None
-    """As the records name it, known or not."""
+    """The flag that the records name, even if it is unknown."""
     variation: str | None
     field: str | None
     records: int
     in_last_hour: int
     newest: int
-    """µs."""
+    """The time of the newest dead letter, in µs."""
     example: str
-    """The position of the newest one, as `evidence dlq show` takes it."""
+    """The position of the newest dead letter, in the form that `evidence dlq show` takes."""
 
 
 def count_dead_letters(lake: str, flag_key: str | None) -> list[DeadLetterCount]:

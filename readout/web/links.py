@@ -1,4 +1,4 @@
-"""Turns the commands that a readout's sentences name into links, where the pages of `evidence serve` have the same."""
+"""Turns commands in a readout's sentences into links, if `evidence serve` has a page with the same content."""
 
 import re
 from typing import Final
@@ -19,11 +19,11 @@ def with_links(text: str, flag_key: str, home: str | None) -> Markup:
         "evidence signals": ("signals/", "the signals"),
     }
 
-    def marked(command: str) -> Markup:
+    def mark_up(command: str) -> Markup:
         if home and command in pages:
             path, name = pages[command]
             return Markup('<a href="{}">{}</a>').format(home + path, name)
         return Markup("<code>{}</code>").format(command)
 
     parts = _COMMAND.split(text)  # text and commands in turn
-    return Markup().join(marked(part) if number % 2 else part for number, part in enumerate(parts))
+    return Markup().join(mark_up(part) if number % 2 else part for number, part in enumerate(parts))

@@ -13,7 +13,7 @@ from readout.web.site import render
 from signals.signal import Signal
 
 _URGENCY: Final = ("roll_back", "pause", "unreadable", "expand", "continue", "pending", "ready")
-"""Proposals, and the status of flags without one."""
+"""The proposals, and the statuses of flags without a proposal, from most to least urgent."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
     """
     why, advice = words.advice(readout)
     plots = ReleasePlots(readout) if readout.timeline.days else None
-    known = {
+    variables = {
         "readout": readout,
         "root": home,
         "trace_url": trace_url,
@@ -42,45 +42,52 @@ def page(readout: Readout, home: str | None = None, trace_url: str | None = None
         "gates": [(result, MarginScale(result.scores, result.scores)) for result in readout.gates],
     }
     if not isinstance(readout, FullReadout):
-        return from_template("page.html", **known)
+        return from_template("page.html", **variables)
 
     settings = (name for route in readout.routes.variations.values() for name in route.settings)
     titles = _TITLES | {f"settings.{name}": name for name in settings}
+    unequal = [words.CHECKS[check.name].lower() for check in readout.checks if not check.ok and check.name in INCIDENTS]
+    effects = [*_effects(readout, plots)] if plots and readout.compared_state != "internal" else []
+
     return from_template(
         "page.html",
-        **known,
+        **variables,
         several=len(readout.proposals) > 1,
         metrics=[[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
         scale=MarginScale(readout.metrics, readout.metrics),
         segment_scale=MarginScale(readout.metrics, readout.segments),
-        effects=[*_effects(readout, plots)] if plots and readout.compared_state != "internal" else [],
-        unequal=[words.CHECKS[each.name].lower() for each in readout.checks if not each.ok and each.name in INCIDENTS],
-        differing=next(_differing(readout), None),
+        effects=effects,
+        unequal=unequal,
+        differing=next(_verdicts_changed_by_incidents(readout), None),
         route_parts=titles,
         differing_parts=[titles[part] for part in readout.routes.differing],
     )
 
 
 def message(title: str, text: str) -> str:
-    """Return a page that says one thing."""
+    """Return a page with a single message."""
     return from_template("message.html", title=title, text=text)
 
 
 def from_template(template: str, **values: object) -> str:
-    """Return a template of this package with these values in it."""
+    """Render a template of this package with these values."""
     environment = Environment(
-        loader=FunctionLoader(_text), autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
+        loader=FunctionLoader(_read_resource),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
     )
-    style = Markup(_text("page.css"))  # noqa: S704 - our own file
+    style = Markup(_read_resource("page.css"))  # noqa: S704 - our own file
     return environment.get_template(template).render(style=style, figures=figures, **values)
 
 
-def _text(name: str) -> str:
+def _read_resource(name: str) -> str:
     return files(__package__).joinpath(name).read_text("utf-8")
 
 
-def _differing(readout: FullReadout) -> Iterator[tuple[MetricRow, MetricRow]]:
-    """Yield the first metric of all units and of clean ones, where these alone would give another verdict."""
+def _verdicts_changed_by_incidents(readout: FullReadout) -> Iterator[tuple[MetricRow, MetricRow]]:
+    """Yield the first metric's row for all units and for the units without incidents, if their verdicts differ."""
     rows = {(row.name, row.variation): row for row in readout.metrics}
     for clean in readout.clean:
         row = rows[clean.name, clean.variation]

@@ -13,11 +13,11 @@ from readout.format import label, measured, moment, with_unit
 from readout.result import FullReadout, MetricRow, Readout, Trend
 from readout.web.causes import INCIDENT_TITLES, TRAFFIC, causes
 
-_COLORS: Final = 6  # in page.css
+_COLOR_COUNT: Final = 6  # in page.css
 _TIME_TICKS: Final = 5
 _LAST_TICK: Final = 84  # percent; a label that begins later does not fit on a phone
 _PIN_WIDTH: Final = 7  # percent, on a phone
-_LEAST_REACH: Final = 0.1  # of a value axis to each side, as a share of its middle
+_MIN_HALF_RANGE: Final = 0.1  # of a value axis, as a share of its middle value
 _STATE_NAMES: Final = {"ab": "A/B test"}
 
 
@@ -75,7 +75,7 @@ class Marker(NamedTuple):
     text: str
     x: float
     number: int
-    """That of its pin. Markers too close for a pin of their own share one."""
+    """The number of the marker's pin. Markers that are close together share a pin."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,12 +92,12 @@ class Plot:
 
 
 class ValueAxis:
-    """Round values from about `low` to about `high`."""
+    """An axis with ticks at round values, from about `low` to about `high`."""
 
     def __init__(self, low: float, high: float) -> None:
         spread = high - low or abs(high) / 10 or 1.0
         magnitude = 10.0 ** math.floor(math.log10(spread / 3))
-        self._step = next(each * magnitude for each in (1, 2, 5, 10) if each * magnitude >= spread / 3)
+        self._step = next(factor * magnitude for factor in (1, 2, 5, 10) if factor * magnitude >= spread / 3)
         self._first = math.floor(low / self._step + 1e-9)
         self._last = max(math.ceil(high / self._step - 1e-9), self._first + 1)
 
@@ -121,7 +121,7 @@ class ReleasePlots:
         self._length = self._step * len(self._days)
 
         names = dict.fromkeys([*readout.units, *self._days[0].calls])
-        self.colors: Mapping[str, int] = {name: number % _COLORS for number, name in enumerate(names)}
+        self.colors: Mapping[str, int] = {name: number % _COLOR_COUNT for number, name in enumerate(names)}
 
     @property
     def step_name(self) -> str:
@@ -147,8 +147,10 @@ class ReleasePlots:
 
     def markers(self) -> list[Marker]:
         """Return the milestones and the signals, in order of time."""
-        events = [(each.at, str(each.kind), each.text) for each in self._readout.timeline.milestones]
-        events += [(each.time, "alarm", f"Signal: {each.summary}") for each in self._readout.signals[:10]]
+        events = [
+            (milestone.at, str(milestone.kind), milestone.text) for milestone in self._readout.timeline.milestones
+        ]
+        events += [(signal.time, "alarm", f"Signal: {signal.summary}") for signal in self._readout.signals[:10]]
         pins: list[float] = []
         markers = []
         for time, kind, text in sorted(events):
@@ -162,7 +164,8 @@ class ReleasePlots:
         boxes = []
         width = 100 / len(self._days)
         for day in self._days:
-            total, bottom = sum(day.calls.values()), 100.0
+            total = sum(day.calls.values())
+            bottom = 100.0
             for name, color in reversed([*self.colors.items()]):
                 if calls := day.calls.get(name):
                     height = 100 * calls / total
@@ -172,7 +175,10 @@ class ReleasePlots:
         return Plot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
 
     def in_order(self) -> list[Plot]:
-        """Return all charts of single days: the one that explains the next step, the traffic, and then the others."""
+        """Return all charts of daily values.
+
+        The chart that explains the next step is first, followed by the traffic.
+        """
         plots = {TRAFFIC: self._traffic(), **dict(self._metrics()), **dict(self._incidents())}
         first = next((subject for subject in causes(self._readout) if subject in plots), TRAFFIC)
         return [plots.pop(first), *plots.values()]
@@ -182,9 +188,9 @@ class ReleasePlots:
         for row in rows.values():
             days = [day.means.get(row.name, {}) for day in self._days]
             if values := [value for day in days for value in day.values()]:
-                axis = ValueAxis(*_widened(values, row))
+                axis = ValueAxis(*_axis_limits(values, row))
                 lines = self._lines(days, axis, partial(measured, row=row))
-                yield row.name, Plot(label(row.name, row.quantile), axis.ticks(_writer(row)), [*lines])
+                yield row.name, Plot(label(row.name, row.quantile), axis.ticks(_tick_formatter(row)), [*lines])
 
     def _incidents(self) -> Iterator[tuple[str, Plot]]:
         for name, title in INCIDENT_TITLES.items():
@@ -221,7 +227,7 @@ class ReleasePlots:
     ) -> Iterator[Line]:
         """Yield a line for each variation and run of days with a value."""
         for variation, color in self.colors.items():
-            values = [(day.at, own.get(variation)) for day, own in zip(self._days, days, strict=True)]
+            values = [(day.at, by_variation.get(variation)) for day, by_variation in zip(self._days, days, strict=True)]
             for _, run in groupby(values, key=lambda pair: pair[1] is None):
                 dots = [
                     Dot(self._x(time + self._step / 2), axis.place(value), f"{moment(time)}: {write(value)}")
@@ -235,16 +241,19 @@ class ReleasePlots:
         return min(max((time - self._since) / self._length, 0), 1) * 100
 
 
-def _widened(values: Sequence[float], row: MetricRow) -> tuple[float, float]:
-    """Return the ends of an axis on which a difference looks small if it is within the noise, or small in itself."""
-    low, high = min(values), max(values)
+def _axis_limits(values: Sequence[float], row: MetricRow) -> tuple[float, float]:
+    """Return the ends of an axis that is wide enough for noise and small differences to look small."""
+    low = min(values)
+    high = max(values)
     noise = row.high - row.low if row.low is not None and row.high is not None else 0
-    middle, reach = (low + high) / 2, max(noise, abs(low + high) / 2 * _LEAST_REACH)
-    bottom, top = min(low, middle - reach), max(high, middle + reach)
+    middle = (low + high) / 2
+    half_range = max(noise, abs(low + high) / 2 * _MIN_HALF_RANGE)
+    bottom = min(low, middle - half_range)
+    top = max(high, middle + half_range)
     return max(bottom, 0) if low >= 0 else bottom, min(top, 1) if row.kind == "proportion" else top
 
 
-def _writer(row: MetricRow) -> Callable[[float], str]:
+def _tick_formatter(row: MetricRow) -> Callable[[float], str]:
     return _percent if row.kind == "proportion" else lambda value: with_unit(digits(value), row)
 
 

@@ -11,7 +11,7 @@ from signals.backtest import Json
 from signals.signal import Signal
 from signals.store import Review
 
-_MOST_LISTED: Final = 100
+_MAX_LISTED: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,15 +42,15 @@ class _Chart:
 
 
 def signals_page(urgent: Sequence[Signal], signals: Sequence[Signal], reviews: Mapping[str, Review], now: int) -> str:
-    """Return the list of all urgent signals, and of the newest others; `signals` has the oldest first."""
+    """Return the page that lists all urgent signals and the newest other signals. `signals` has the oldest first."""
     urgent_ids = {signal.id for signal in urgent}
     past = [signal for signal in reversed(signals) if signal.id not in urgent_ids]
     return render(
         "signals.html",
         "../",
         urgent=urgent,
-        past=past[:_MOST_LISTED],
-        omitted=len(past[_MOST_LISTED:]),
+        past=past[:_MAX_LISTED],
+        omitted=len(past[_MAX_LISTED:]),
         state=lambda signal: _state(signal, reviews.get(signal.id), now),
         to_datetime=to_datetime,
     )
