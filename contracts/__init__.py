@@ -1,5 +1,6 @@
-"""The formats that all parts share: events, flag contracts, columns, dead letters, placement. No I/O, no Kafka.
+"""The formats that all parts share: events, flag files, source files, columns and dead letters. No I/O, no Kafka.
 
-A flag file has the fields of `flag_files`; `flag_reader` reads its text and finds all errors; `flags` makes the
-contract that it stands for. An event has the fields of `events`; `wire_forms` brings what services send into that form.
+Start with `events`, which defines the fields of an event; `wire_forms` converts what services send into that form.
+`flag_files` defines the fields of a flag file, `flag_reader` parses and validates its text, and `flags` turns the
+result into a `Contract`.
 """

@@ -22,44 +22,44 @@ class Reduction(NamedTuple):
     """How several readings become one number."""
 
     sql: str
-    """Of the column `{value}`, in rows that have `event_time` and `checksum`."""
+    """The SQL aggregate of the column `{value}`, in rows that have `event_time` and `checksum`."""
     of_groups: Callable[[_Floats, _Integers, _Integers], _Floats]
-    """Takes readings, the group of each, and the size of each group. An empty group may get any value."""
+    """Takes the readings, each reading's group, and each group's size. An empty group may get any value."""
     of_ranges: Callable[[_Floats, _Integers, _Integers], _Floats]
-    """Takes readings in order of time, and the starts and stops of ranges, which may overlap. None is empty."""
+    """Takes readings in order of time, and the starts and stops of ranges. Ranges may overlap, but are never empty."""
     trend: Literal["rises", "falls"] | None = None
-    """What further events do to it."""
+    """The direction in which further events move the result, if there is only one."""
     picks: Literal["first", "last", "max", "min"] | None = None
-    """The one reading that decides; None if all do."""
+    """The single reading that is the result; None if the result depends on all readings."""
 
 
 class Traits(NamedTuple):
-    """What is true of an aggregate, whatever the events."""
+    """The properties of an aggregate."""
 
     reduction: Reduction
     reads_values: bool = True
-    """It needs a field. Others read 1 for each event, and units without any have 0."""
+    """Whether the aggregate needs a field. If not, each event reads as 1, and a unit without events has 0."""
     is_boolean: bool = False
-    """A result above 0 is yes, and any other is no."""
+    """Whether the result is converted to yes (above 0) or no."""
 
     @property
     def is_answer(self) -> bool:
-        """It makes or keeps a boolean, so that a proportion may have it."""
+        """Whether boolean readings give a boolean result, so that a proportion may use the aggregate."""
         return self.reduction.picks is not None
 
     @property
     def counts_events(self) -> bool:
-        """An event that has the metric's field adds 1, whatever its value."""
+        """Whether each event that has the metric's field adds 1, whatever its value."""
         return not self.reads_values and not self.is_boolean
 
     @property
     def grows(self) -> bool:
-        """It grows or falls with the number of events, so that it is not known before its window has ended."""
+        """Whether the result rises or falls with more events, so that it is unknown until the window has ended."""
         return self.reduction.trend is not None
 
     @property
     def is_ordered(self) -> bool:
-        """It depends on the order of events."""
+        """Whether the result depends on the order of events."""
         return self.reduction.picks in {"first", "last"}
 
 

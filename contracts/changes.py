@@ -4,7 +4,7 @@
 - `epoch`: a new epoch begins. Facts from before and after it answer different questions; do not pool them.
 - `additive`: neither.
 
-Versions of a contract share an epoch if all changes between them are additive. One that comes back gets its old epoch.
+Versions of a contract share an epoch if all changes between them are additive. A restored version gets its old epoch.
 
 Comments, layout, the order of names, the name of the file and the short form of a route do not count as changes.
 """
@@ -25,23 +25,24 @@ EFFECTS: Final[tuple[ChangeEffect, ...]] = ("additive", "epoch", "breaking")  # 
 
 Path = tuple[str, ...]
 
-_EFFECTS: Final[Mapping[Path, ChangeEffect]] = {
+_EFFECT_BY_FIELD: Final[Mapping[Path, ChangeEffect]] = {
     ("flag", "type"): "breaking",
     ("flag", "variations"): "epoch",
     ("flag", "assignment"): "epoch",
     ("experiment", "key"): "breaking",
     ("experiment", "allocation"): "epoch",
 }
-"""By the first two steps of a field's path. A change of any other field is additive.
+"""The key is the first two steps of a field's path. A change of any other field is additive.
 
 An epoch is about what ran, not about what is measured: metrics are computed from stored events, for all units so far.
 """
 
 _ATTRIBUTES: Final = ("experiment", "attributes")
-_SETS: Final = frozenset({("flag", "assignment", "exclusions"), _ATTRIBUTES, ("experiment", "guardrailMetrics")})
-"""Lists whose order means nothing."""
-_LIVE: Final = frozenset({"internal", "canary", "ab", "decision"})
-_LONGEST_VALUE: Final = 60  # characters of a value in a message
+_UNORDERED_LISTS: Final = frozenset(
+    {("flag", "assignment", "exclusions"), _ATTRIBUTES, ("experiment", "guardrailMetrics")}
+)
+_LIVE_STATES: Final = frozenset({"internal", "canary", "ab", "decision"})
+_MAX_VALUE_LENGTH: Final = 60  # characters of a value in a message
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,20 +64,22 @@ def changes(old: ContractBook, new: ContractBook, now_us: int) -> list[Change]:
     protect yet, or any more. A flag without states counts as live.
     """
     # Workers keep using a flag whose file was deleted, so a removed flag breaks nothing.
-    found = [_whole_flag(contract, "removed") for contract in old if contract.flag_key not in new.flags]
-    found += [_whole_flag(contract, "added") for contract in new if contract.flag_key not in old.flags]
+    all_changes = [_change_of_whole_flag(contract, "removed") for contract in old if contract.flag_key not in new.flags]
+    all_changes += [_change_of_whole_flag(contract, "added") for contract in new if contract.flag_key not in old.flags]
     for before in old:
         if (after := new.flags.get(before.flag_key)) is not None:
-            is_live = not before.states or before.state_at(now_us) in _LIVE
-            found += _changed(before, after, live=is_live)
-    return sorted(found, key=lambda each: (-EFFECTS.index(each.effect), each.file, each.line, each.field))
+            is_live = not before.states or before.state_at(now_us) in _LIVE_STATES
+            all_changes += _compare_fields(before, after, live=is_live)
+    return sorted(
+        all_changes, key=lambda change: (-EFFECTS.index(change.effect), change.file, change.line, change.field)
+    )
 
 
 def effect_of(path: Path) -> ChangeEffect:
     """Return what a change of the field does to the evidence of a live experiment."""
     if path[:2] == ("flag", "variations") and path[3:] == ("models",):  # describes the route, without changing it
         return "additive"
-    return _EFFECTS.get(path[:2], "additive")
+    return _EFFECT_BY_FIELD.get(path[:2], "additive")
 
 
 def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
@@ -89,10 +92,12 @@ def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
 
 
 def undecided(contracts: Iterable[Contract]) -> list[str]:
-    """Return the versions of the flags that have several epochs: their numbers depend on which was used first."""
-    return [
-        each.version for keys in _by_flag(contracts).values() if len(keys) > 1 for key in keys for each in keys[key]
-    ]
+    """Return the versions of all flags that have several epochs. Their epoch numbers depend on the order of use."""
+    versions: list[str] = []
+    for by_epoch in _group_by_flag_and_epoch(contracts).values():
+        if len(by_epoch) > 1:
+            versions += [contract.version for group in by_epoch.values() for contract in group]
+    return versions
 
 
 def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict[str, int]:
@@ -101,59 +106,66 @@ def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict
     `first_used` is when the first fact of a version begins (any unit of time); epochs without a fact come last.
     """
     numbers: dict[str, int] = {}
-    for keys in _by_flag(contracts).values():
+    for by_epoch in _group_by_flag_and_epoch(contracts).values():
         began = {
-            key: min(((0, first_used[each.version]) for each in group if each.version in first_used), default=(1, 0))
-            for key, group in keys.items()
+            key: min(
+                ((0, first_used[contract.version]) for contract in group if contract.version in first_used),
+                default=(1, 0),
+            )
+            for key, group in by_epoch.items()
         }
-        for number, key in enumerate(sorted(keys, key=lambda key: (began[key], key)), 1):
-            numbers.update((each.version, number) for each in keys[key])
+        for number, key in enumerate(sorted(by_epoch, key=lambda key: (began[key], key)), 1):
+            numbers.update((contract.version, number) for contract in by_epoch[key])
     return numbers
 
 
 def epoch_key(contract: Contract) -> str:
     """Return a key that two contracts of a flag share if and only if their facts may be read together."""
-    kept = [(path, value) for path, value in sorted(_fields(contract).items()) if effect_of(path) != "additive"]
-    return hashlib.sha256(json.dumps(kept, default=str).encode()).hexdigest()
+    defining_fields = [
+        (path, value) for path, value in sorted(_fields(contract).items()) if effect_of(path) != "additive"
+    ]
+    return hashlib.sha256(json.dumps(defining_fields, default=str).encode()).hexdigest()
 
 
-def _by_flag(contracts: Iterable[Contract]) -> dict[str, dict[str, list[Contract]]]:
+def _group_by_flag_and_epoch(contracts: Iterable[Contract]) -> dict[str, dict[str, list[Contract]]]:
     flags: dict[str, dict[str, list[Contract]]] = {}
     for contract in contracts:
         flags.setdefault(contract.flag_key, {}).setdefault(epoch_key(contract), []).append(contract)
     return flags
 
 
-def _whole_flag(contract: Contract, what: str) -> Change:
+def _change_of_whole_flag(contract: Contract, action: str) -> Change:
     line = read_yaml(contract.text, contract.file).line(("flag", "key"))
-    return Change("additive", contract.flag_key, contract.file, line, "flag.key", f"{what}: {contract.flag_key}")
+    return Change("additive", contract.flag_key, contract.file, line, "flag.key", f"{action}: {contract.flag_key}")
 
 
-def _changed(before: Contract, after: Contract, *, live: bool) -> Iterator[Change]:
-    old, new = _fields(before), _fields(after)
+def _compare_fields(before: Contract, after: Contract, *, live: bool) -> Iterator[Change]:
+    old = _fields(before)
+    new = _fields(after)
     if old == new:
         return
-    old_yaml, new_yaml = read_yaml(before.text, before.file), read_yaml(after.text, after.file)
+    old_yaml = read_yaml(before.text, before.file)
+    new_yaml = read_yaml(after.text, after.file)
     for path in sorted({*old, *new}):
         if (path in old) == (path in new) and old[path] == new[path]:
             continue
         if any((path[:end] in old) != (path[:end] in new) for end in range(3, len(path))):
             continue  # the named block around it was added or removed
         if path not in old:
-            what = f"added: {_shown(new_yaml, path)}"
+            description = f"added: {_format_value(new_yaml, path)}"
         elif path not in new:
-            what = f"removed: {_shown(old_yaml, path)}"
+            description = f"removed: {_format_value(old_yaml, path)}"
         else:
-            what = f"{_shown(old_yaml, path)} became {_shown(new_yaml, path)}"
+            description = f"{_format_value(old_yaml, path)} became {_format_value(new_yaml, path)}"
         yaml = new_yaml if path in new else old_yaml
         effect = _effect(path, old, new) if live else "additive"
-        yield Change(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), what)
+        yield Change(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description)
 
 
 def _effect(path: Path, old: Mapping[Path, Any], new: Mapping[Path, Any]) -> ChangeEffect:
     if path == _ATTRIBUTES:  # without the list, facts keep all attributes
-        fewer = path in new and (path not in old or not set(old[path]) <= set(new[path]))
-        return "breaking" if fewer else "additive"
+        drops_attributes = path in new and (path not in old or not set(old[path]) <= set(new[path]))
+        return "breaking" if drops_attributes else "additive"
     effect = effect_of(path)
     if path not in old and effect == "breaking":
         return "epoch"
@@ -162,14 +174,14 @@ def _effect(path: Path, old: Mapping[Path, Any], new: Mapping[Path, Any]) -> Cha
     return effect
 
 
-def _shown(yaml: YamlFile, path: Path) -> str:
+def _format_value(yaml: YamlFile, path: Path) -> str:
     value = yaml.content
     for step in path:
         if not isinstance(value, dict) or step not in value:
             break
         value = value[step]
     text = json.dumps(value, ensure_ascii=False)
-    return text if len(text) <= _LONGEST_VALUE else f"{text[: _LONGEST_VALUE - 1]}…"
+    return text if len(text) <= _MAX_VALUE_LENGTH else f"{text[: _MAX_VALUE_LENGTH - 1]}…"
 
 
 def _fields(contract: Contract) -> dict[Path, Any]:
@@ -188,21 +200,22 @@ def _fields(contract: Contract) -> dict[Path, Any]:
 
 def _walk(block: BaseModel, path: Path) -> Iterator[tuple[Path, Any]]:
     for name, info in type(block).model_fields.items():
-        here, value = (*path, str(info.alias)), getattr(block, name)
+        field_path = (*path, str(info.alias))
+        value = getattr(block, name)
         match value:
             case BaseModel():
-                yield from _walk(value, here)
+                yield from _walk(value, field_path)
             case dict():
-                for key, item in value.items():
-                    if isinstance(item, BaseModel):
-                        yield (*here, key), True
-                        yield from _walk(item, (*here, key))
-                    elif item or here != ("experiment", "allocation"):  # a share of 0 is no share
-                        yield (*here, key), item
+                for key, entry in value.items():
+                    if isinstance(entry, BaseModel):
+                        yield (*field_path, key), True
+                        yield from _walk(entry, (*field_path, key))
+                    elif entry or field_path != ("experiment", "allocation"):  # a share of 0 is no share
+                        yield (*field_path, key), entry
             case tuple() if value or info.default is None:
-                plain = [each.model_dump() if isinstance(each, BaseModel) else each for each in value]
-                yield here, sorted(plain) if here in _SETS else plain
+                plain = [element.model_dump() if isinstance(element, BaseModel) else element for element in value]
+                yield field_path, sorted(plain) if field_path in _UNORDERED_LISTS else plain
             case tuple() | None:
                 pass
             case _:
-                yield here, value
+                yield field_path, value

@@ -57,11 +57,11 @@ RULES: Final[Mapping[str, Severity]] = {
     "table": "warning",
     "topics": "error",
 }
-"""An error makes the evidence useless or a rollback impossible; a warning may."""
+"""An error makes the evidence useless or a rollback impossible. A warning may do so."""
 
 _HOUR: Final = 3_600_000_000  # µs
 _DAY: Final = 24 * _HOUR
-_LONGEST_WINDOW: Final = {
+_MAX_WINDOW_BY_UNIT: Final = {
     "request": _HOUR,
     "message": _HOUR,
     "session": _DAY,
@@ -71,21 +71,21 @@ _LONGEST_WINDOW: Final = {
     "workflow": 30 * _DAY,
     "task": 30 * _DAY,
 }
-"""By unit: in a longer window (µs), outcomes hardly belong to the unit any more."""
-_SHORTEST_WINDOW: Final = {"user": _HOUR, "account": _DAY, "organization": _DAY, "tenant": _DAY}
-"""By unit: with a shorter window (µs), a unit that returns has several facts a day."""
+"""In µs. In a longer window, outcomes hardly belong to the unit any more."""
+_MIN_WINDOW_BY_UNIT: Final = {"user": _HOUR, "account": _DAY, "organization": _DAY, "tenant": _DAY}
+"""In µs. With a shorter window, a returning unit has several facts per day."""
 
-_SHORTEST_LOOK: Final = _HOUR // 60
-_SPANS: Final = 4
-"""A telemetry rule looks back so many times its `for`, to know the usual traffic."""
+_MIN_RULE_WINDOW: Final = _HOUR // 60
+_TELEMETRY_LOOKBACK_FACTOR: Final = 4
+"""A telemetry rule looks back this multiple of its `for`, to learn the usual traffic."""
 
 _LATENCY: Final = re.compile(r"(?i:latenc|duration|elapsed|response_?time|seconds|ttft)|(?:Ms|_ms)$")
 _COST: Final = re.compile(r"(?i:cost|price|spend|tokens|usd)")
 
-_WORDS_OF_A_NAME: Final = 3  # "support model b" is a name, "You are a helpful assistant" is not
+_MAX_WORDS_IN_NAME: Final = 3  # "support model b" is a name, "You are a helpful assistant" is not
 _PLACEHOLDERS: Final = frozenset({"", "?", "n/a", "none", "nobody", "tbd", "todo"})
 
-_NEEDED: Final = (
+_REQUIRED_FIELDS: Final = (
     ("unit", "flag.assignment.unit", "add it, such as conversation_id"),
     ("rollback-target", "flag.rollback.defaultVariation", "name the variation that everyone gets after a rollback"),
     ("primary-metric", "experiment.primaryMetric", "name the metric that decides"),
@@ -98,7 +98,7 @@ _NEEDED: Final = (
     ("cleanup", "experiment.cleanup", "say what is removed after the decision"),
     ("decision-date", "experiment.decisionDate", "add it, such as 2026-06-29"),
 )
-"""The fields that a flag file needs, by rule, and what to do about one that is missing."""
+"""For each required field: its rule, its path, and the remedy if it is missing."""
 
 _SECRET: Final = re.compile(
     r"-----BEGIN [A-Z ]*PRIVATE KEY"
@@ -117,25 +117,25 @@ def secret_lines(text: str) -> list[int]:
 
 
 def breaches(contract: Contract, today: date) -> Iterator[Breach]:
-    """Yield what breaks the rules in a flag file, at the end of a day."""
-    yield from _missing(contract)
-    yield from _routes(contract)
-    yield from _comparison(contract)
-    yield from _window(contract)
+    """Yield the rules that a flag file violates, as of the end of the day `today`."""
+    yield from _check_required_fields(contract)
+    yield from _check_routes(contract)
+    yield from _check_comparison(contract)
+    yield from _check_window(contract)
     if contract.experiment is not None:
-        yield from _test(contract.experiment)
-        yield from _rollback(contract.experiment)
-        yield from _unguarded(contract)
-        yield from _bounds(contract, contract.experiment)
-        yield from _costs(contract)
-        yield from _decision(contract, contract.experiment, today)
+        yield from _check_test_design(contract.experiment)
+        yield from _check_rollback_rules(contract.experiment)
+        yield from _check_primary_metric_rule(contract)
+        yield from _check_rule_limits(contract, contract.experiment)
+        yield from _check_latency_and_cost(contract)
+        yield from _check_decision_date(contract, contract.experiment, today)
 
 
-def _missing(contract: Contract) -> Iterator[Breach]:
+def _check_required_fields(contract: Contract) -> Iterator[Breach]:
     """Yield the fields that a flag file needs and lacks."""
     if contract.experiment is None:
         yield "experiment", ("experiment",), "is missing, so facts only count exposures; add what you measure"
-    for rule, place, remedy in _NEEDED:
+    for rule, place, remedy in _REQUIRED_FIELDS:
         block, *fields = place.split(".")
         value = getattr(contract, block)
         if value is None:
@@ -143,54 +143,59 @@ def _missing(contract: Contract) -> Iterator[Breach]:
         for field in fields:
             value = getattr(value, to_snake(field), None)
         if fields == ["owner"]:
-            value = contract.owner  # that of the flag will do
+            value = contract.owner  # the flag's owner is enough
         if not value or (fields[-1] in SENTENCES and value.strip().lower() in _PLACEHOLDERS):
             yield rule, (block, *fields), f"is missing; {remedy}"
 
 
-def _routes(contract: Contract) -> Iterator[Breach]:
+def _check_routes(contract: Contract) -> Iterator[Breach]:
     if contract.flag.type in {"boolean", "number"} and not any(map(_is_named, contract.variations.values())):
-        what = "have no routes, so nobody sees whether the right one ran; write them as {modelRoute: support_model_a}"
-        yield "route-complete", ("flag", "variations"), what
+        problem = (
+            "have no routes, so nobody sees whether the right one ran; write them as {modelRoute: support_model_a}"
+        )
+        yield "route-complete", ("flag", "variations"), problem
         return
     for name, route in contract.variations.items():
-        here = ("flag", "variations", name)
+        path = ("flag", "variations", name)
         missing = [wire for field, wire in DIMENSIONS.items() if getattr(route, field) is None]
         if "modelRoute" in missing:
-            yield "route", here, "has no modelRoute; add it"
+            yield "route", path, "has no modelRoute; add it"
         elif missing:
-            yield "route-complete", here, f"has no {' and no '.join(missing)}, so changes of it go unnoticed; add it"
+            yield "route-complete", path, f"has no {' and no '.join(missing)}, so changes of it go unnoticed; add it"
         for value in route.parts.values():
-            if len(value.split()) > _WORDS_OF_A_NAME:
-                yield "prompt", here, "holds a sentence; keep prompts in the service, and name their version here"
+            if len(value.split()) > _MAX_WORDS_IN_NAME:
+                yield "prompt", path, "holds a sentence; keep prompts in the service, and name their version here"
 
 
-def _comparison(contract: Contract) -> Iterator[Breach]:
+def _check_comparison(contract: Contract) -> Iterator[Breach]:
     rollback = contract.flag.rollback
     target = rollback.default_variation if rollback else None
     route = contract.variations.get(target or "", Route())
-    if any(name == target or (route == contract.variations[name] and route.model_route) for name in _tested(contract)):
-        what = f"{target!r} runs what is being tested; name the control or a fallback"
-        yield "rollback-target", ("flag", "rollback", "defaultVariation"), what
+    if any(
+        name == target or (route == contract.variations[name] and route.model_route)
+        for name in _tested_variations(contract)
+    ):
+        problem = f"{target!r} runs what is being tested; name the control or a fallback"
+        yield "rollback-target", ("flag", "rollback", "defaultVariation"), problem
     if contract.control is None:
-        what = "has no variation named control; set experiment.control to the one that the others are compared with"
-        yield "control", ("flag", "variations"), what
+        problem = "has no variation named control; set experiment.control to the one that the others are compared with"
+        yield "control", ("flag", "variations"), problem
         return
     control = contract.variations[contract.control]
-    for name in _tested(contract):
+    for name in _tested_variations(contract):
         route = contract.variations[name]
         changed = [DIMENSIONS.get(part, part) for part in route.differences(control)]
         if not changed and _is_named(route):
-            what = f"runs the same route as {contract.control}; change one of them, or name what differs in settings"
-            yield "one-change", ("flag", "variations", name), what
+            problem = f"runs the same route as {contract.control}; change one of them, or name what differs in settings"
+            yield "one-change", ("flag", "variations", name), problem
         if len(changed) > 1:
             differing = " and ".join(changed)
-            what = f"differs from {contract.control} in {differing}; test one at a time, or call it a route test"
-            yield "one-change", ("flag", "variations", name), what
+            problem = f"differs from {contract.control} in {differing}; test one at a time, or call it a route test"
+            yield "one-change", ("flag", "variations", name), problem
 
 
-def _tested(contract: Contract) -> list[str]:
-    """Return the variations that are compared with control: those with a share, or all but the rollback's."""
+def _tested_variations(contract: Contract) -> list[str]:
+    """Return the variations with a share, or without an allocation all but the rollback target. Control is left out."""
     allocation = contract.experiment.allocation if contract.experiment else None
     rollback = contract.flag.rollback
     excluded = rollback.default_variation if rollback else None
@@ -202,95 +207,98 @@ def _is_named(route: Route) -> bool:
     return route != Route()
 
 
-def _window(contract: Contract) -> Iterator[Breach]:
-    unit, window = contract.unit or "", contract.window_us
-    what = ""
-    if window > _LONGEST_WINDOW.get(unit, window):
-        what = f"is over long before the longest metric window ({format_duration(window)}); use shorter windows"
-    if window < _SHORTEST_WINDOW.get(unit, window):
-        what = f"returns after the longest metric window ({format_duration(window)}), and counts again; use longer ones"
-    if what and contract.fact_metrics:
-        yield "unit-window", ("flag", "assignment", "unit"), f"a {unit} {what}"
+def _check_window(contract: Contract) -> Iterator[Breach]:
+    unit = contract.unit or ""
+    window = contract.window_us
+    problem = ""
+    if window > _MAX_WINDOW_BY_UNIT.get(unit, window):
+        problem = f"is over long before the longest metric window ({format_duration(window)}); use shorter windows"
+    if window < _MIN_WINDOW_BY_UNIT.get(unit, window):
+        problem = (
+            f"returns after the longest metric window ({format_duration(window)}), and counts again; use longer ones"
+        )
+    if problem and contract.fact_metrics:
+        yield "unit-window", ("flag", "assignment", "unit"), f"a {unit} {problem}"
 
 
-def _costs(contract: Contract) -> Iterator[Breach]:
+def _check_latency_and_cost(contract: Contract) -> Iterator[Breach]:
     parts = {part for metric in contract.all_metrics for part in metric.parts}
-    names = [name for part in parts for name in (part.name, part.field or "")]
-    for pattern, what, answers in ((_LATENCY, "latency", "slower"), (_COST, "cost", "more expensive")):
+    names = [part.name for part in parts] + [part.field for part in parts if part.field]
+    for pattern, quantity, adjective in ((_LATENCY, "latency", "slower"), (_COST, "cost", "more expensive")):
         if not any(map(pattern.search, names)):
-            problem = f"has none for {what}, so {answers} answers go unnoticed; add one"
+            problem = f"has none for {quantity}, so {adjective} answers go unnoticed; add one"
             yield "latency-and-cost", ("experiment", "metrics"), problem
 
 
-def _test(experiment: Experiment) -> Iterator[Breach]:
-    here = "experiment"
+def _check_test_design(experiment: Experiment) -> Iterator[Breach]:
+    block = "experiment"
     if experiment.primary_metric in experiment.guardrail_metrics:
-        yield "primary-metric", (here, "primaryMetric"), "is also in guardrailMetrics; remove it there"
+        yield "primary-metric", (block, "primaryMetric"), "is also in guardrailMetrics; remove it there"
     if sum(share > 0 for share in (experiment.allocation or {}).values()) <= 1:
-        what = "has no two variations with a share; add it, such as {control: 0.5, candidate: 0.5}"
-        yield "allocation", (here, "allocation"), what
+        problem = "has no two variations with a share; add it, such as {control: 0.5, candidate: 0.5}"
+        yield "allocation", (block, "allocation"), problem
     states = [entry.state for entry in experiment.states]
     if "ab" not in states:
-        yield "states", (here, "states"), "has no state ab, so no fact belongs to the test; add it"
+        yield "states", (block, "states"), "has no state ab, so no fact belongs to the test; add it"
     elif not {"internal", "canary"} & set(states[: states.index("ab")]):
-        yield "states", (here, "states"), "goes straight to ab; add internal or canary before it"
+        yield "states", (block, "states"), "goes straight to ab; add internal or canary before it"
     if experiment.attributes == ():
-        yield "segments", (here, "attributes"), "is empty, so segments cannot be compared; add some"
+        yield "segments", (block, "attributes"), "is empty, so segments cannot be compared; add some"
 
 
-def _rollback(experiment: Experiment) -> Iterator[Breach]:
+def _check_rollback_rules(experiment: Experiment) -> Iterator[Breach]:
     kinds = {type(rule) for rule in experiment.rollback_when.values()}
-    for rule, kind, what in (
+    for rule, kind, subject in (
         ("rollback-plan", TelemetryRule, "missing telemetry, such as {for: 10m}; add one"),
         ("rollback-plan", FallbackRule, "fallbacks; add one"),
         ("segments", SegmentRule, "a segment; add one with attribute, segments, metric and worseBy"),
     ):
         if kinds and kind not in kinds and (rule != "segments" or experiment.attributes != ()):
-            yield rule, ("experiment", "rollbackWhen"), f"has no rule for {what}"
+            yield rule, ("experiment", "rollbackWhen"), f"has no rule for {subject}"
 
 
-def _unguarded(contract: Contract) -> Iterator[Breach]:
-    """Yield a primary metric that a rule could compare with control, if none does."""
+def _check_primary_metric_rule(contract: Contract) -> Iterator[Breach]:
+    """Check that a rollback rule compares the primary metric with control."""
     rules = contract.rollback_rules.values()
     compared = {rule.metric for rule in rules if isinstance(rule, ComparisonRule)}
     for metric in contract.all_metrics if rules and contract.control else ():
         if metric.role == "primary" and metric.name not in compared:
             example = f"{{metric: {metric.name}, worseBy: {metric.margin or DEFAULT_MARGIN}}}"
-            what = f"has no rule that compares {metric.name} with control; add one, such as {example}"
-            yield "rollback-plan", ("experiment", "rollbackWhen"), what
+            problem = f"has no rule that compares {metric.name} with control; add one, such as {example}"
+            yield "rollback-plan", ("experiment", "rollbackWhen"), problem
 
 
-def _bounds(contract: Contract, experiment: Experiment) -> Iterator[Breach]:
-    """Yield rollback rules that healthy traffic breaks, and those that can never fire."""
+def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[Breach]:
+    """Yield the rollback rules that would fire on healthy traffic, or that can never fire."""
     metrics = {None, *(metric.name for metric in contract.all_metrics)}
     for name, rule in experiment.rollback_when.items():
         if getattr(rule, "metric", None) not in metrics:
             continue  # the metric is invalid, which is a finding of its own
-        here = ("experiment", "rollbackWhen", name)
-        length = rule.for_ if isinstance(rule, TelemetryRule) else getattr(rule, "window", _SHORTEST_LOOK)
-        if length < _SHORTEST_LOOK:
-            yield "rollback-bounds", here, "looks at less than a minute, when events may be on their way; use 10m"
-        spans, field = (_SPANS, "for") if isinstance(rule, TelemetryRule) else (1, "window")
-        most = (contract.window_us + _HOUR) // spans // _SHORTEST_LOOK * _SHORTEST_LOOK
-        if length > most:
-            what = "looks back further than workers keep events: an hour longer than the longest metric window"
-            yield "rollback-bounds", here, f"{what}; set {field} to {format_duration(most)} or less"
-        for problem in _wrong_bound(contract, rule):
-            yield "rollback-bounds", here, problem
+        path = ("experiment", "rollbackWhen", name)
+        length = rule.for_ if isinstance(rule, TelemetryRule) else getattr(rule, "window", _MIN_RULE_WINDOW)
+        if length < _MIN_RULE_WINDOW:
+            yield "rollback-bounds", path, "looks at less than a minute, when events may be on their way; use 10m"
+        spans, field = (_TELEMETRY_LOOKBACK_FACTOR, "for") if isinstance(rule, TelemetryRule) else (1, "window")
+        max_length = (contract.window_us + _HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+        if length > max_length:
+            problem = "looks back further than workers keep events: an hour longer than the longest metric window"
+            yield "rollback-bounds", path, f"{problem}; set {field} to {format_duration(max_length)} or less"
+        for problem in _check_threshold(contract, rule):
+            yield "rollback-bounds", path, problem
 
 
-def _wrong_bound(contract: Contract, rule: RollbackRule) -> Iterator[str]:
+def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:
     match rule:
         case FallbackRule() | FailureRule():
-            yield from _wrong_share(rule.above)
+            yield from _check_share(rule.above)
         case SegmentRule():
-            yield from _wrong_comparison(contract, rule.metric, Margin(rule.worse_by, is_relative=False), "0.05")
+            yield from _check_worse_by(contract, rule.metric, Margin(rule.worse_by, is_relative=False), "0.05")
         case ComparisonRule():
-            yield from _wrong_comparison(contract, rule.metric, rule.worse_by, "0.03")
+            yield from _check_worse_by(contract, rule.metric, rule.worse_by, "0.03")
         case MetricRule(above=above, below=below):
             metric = contract.metric(rule.metric)
             if _is_share(metric):
-                yield from _wrong_share(above) if above is not None else _wrong_share(1 - (below or 0), "higher")
+                yield from _check_share(above) if above is not None else _check_share(1 - (below or 0), "higher")
             elif _is_never_negative(metric) and above is not None and above <= 0:
                 yield f"always fires: every {metric.name} is above 0; set a higher bound"
             elif _is_never_negative(metric) and below is not None and below <= 0:
@@ -299,7 +307,7 @@ def _wrong_bound(contract: Contract, rule: RollbackRule) -> Iterator[str]:
             pass
 
 
-def _wrong_comparison(contract: Contract, name: str, margin: Margin, example: str) -> Iterator[str]:
+def _check_worse_by(contract: Contract, name: str, margin: Margin, example: str) -> Iterator[str]:
     metric = contract.metric(name)
     may_multiply = margin.is_relative and metric.goal == "decrease"  # 1% of escalations can become 3%
     if contract.control is None:
@@ -318,12 +326,15 @@ def _is_share(metric: Metric | Ratio) -> bool:
     return isinstance(metric, Metric) and (metric.kind == "proportion" or traits(metric.aggregate).is_boolean)
 
 
-def _wrong_share(allowed: float, other: str = "lower") -> Iterator[str]:
-    """Yield what is wrong with the share of units that may be affected; an `other` bound would be right."""
+def _check_share(allowed: float, direction: str = "lower") -> Iterator[str]:
+    """Check the share of units that a rule allows to be affected.
+
+    `direction` says how to fix a rule that never fires.
+    """
     if allowed <= 0:
         yield "fires at the first unit, which healthy traffic has too; allow some"
     if allowed >= 1:
-        yield f"never fires: no more than all units can be affected; set a {other} bound"
+        yield f"never fires: no more than all units can be affected; set a {direction} bound"
 
 
 def _is_never_negative(metric: Metric | Ratio) -> bool:
@@ -333,17 +344,18 @@ def _is_never_negative(metric: Metric | Ratio) -> bool:
     return metric.aggregate == "count" or bool(_LATENCY.search(names) or _COST.search(names))
 
 
-def _decision(contract: Contract, experiment: Experiment, today: date) -> Iterator[Breach]:
-    here, decision = ("experiment", "decisionDate"), experiment.decision_date
+def _check_decision_date(contract: Contract, experiment: Experiment, today: date) -> Iterator[Breach]:
+    path = ("experiment", "decisionDate")
+    decision = experiment.decision_date
     if decision is None:
         return
-    state = next((entry.state for entry in reversed(experiment.states) if _day(entry.from_) <= today), None)
+    state = next((entry.state for entry in reversed(experiment.states) if _to_date(entry.from_) <= today), None)
     if decision < today and state != "cleanup":
-        yield "decision-date", here, f"{decision} has passed; decide and add the state cleanup, or set a new date"
+        yield "decision-date", path, f"{decision} has passed; decide and add the state cleanup, or set a new date"
     start = next((entry.from_ for entry in experiment.states if entry.state == "ab"), None)
-    if start is not None and decision < (first := _day(start + contract.window_us)):
-        yield "decision-date", here, f"{decision} is before the first result, on {first}; choose a later date"
+    if start is not None and decision < (first := _to_date(start + contract.window_us)):
+        yield "decision-date", path, f"{decision} is before the first result, on {first}; choose a later date"
 
 
-def _day(us: int) -> date:
-    return datetime.fromtimestamp(min(us, LATEST) // 1_000_000, UTC).date()
+def _to_date(microseconds: int) -> date:
+    return datetime.fromtimestamp(min(microseconds, LATEST) // 1_000_000, UTC).date()

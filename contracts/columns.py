@@ -14,40 +14,40 @@ KINDS: Final[tuple[Kind, ...]] = get_args(Kind)
 
 TIMESTAMP: Final = pa.timestamp("us", tz="UTC")
 
-_CODE: Final = pa.dictionary(pa.int32(), pa.string())
+_DICTIONARY: Final = pa.dictionary(pa.int32(), pa.string())
 
-NUMBERS: Final = pa.map_(_CODE, pa.float64())
-"""The type of numbers by name."""
+NUMBERS: Final = pa.map_(_DICTIONARY, pa.float64())
+"""The type of a map from names to numbers."""
 
 EVENT: Final = pa.schema(
     [
         # the place of the record
-        pa.field("kind", _CODE, nullable=False),  # one of KINDS
-        pa.field("topic", _CODE, nullable=False),
+        pa.field("kind", _DICTIONARY, nullable=False),  # one of KINDS
+        pa.field("topic", _DICTIONARY, nullable=False),
         pa.field("offset", pa.int64(), nullable=False),
         pa.field("record_time", TIMESTAMP, nullable=False),  # Kafka's own, millisecond resolution
         # the join
         pa.field("event_time", TIMESTAMP, nullable=False),
-        pa.field("flag_key", _CODE, nullable=False),
+        pa.field("flag_key", _DICTIONARY, nullable=False),
         pa.field("unit_id", pa.string(), nullable=False),
-        pa.field("variation", _CODE, nullable=False),
-        pa.field("event", _CODE, nullable=False),
+        pa.field("variation", _DICTIONARY, nullable=False),
+        pa.field("event", _DICTIONARY, nullable=False),
         pa.field("event_id", pa.string()),
-        pa.field("contract_version", _CODE, nullable=False),
+        pa.field("contract_version", _DICTIONARY, nullable=False),
         pa.field("attributes", pa.map_(pa.string(), pa.string())),
         pa.field("segments", pa.list_(pa.string())),
         # exposures: what really ran
-        pa.field("assignment_unit", _CODE),
-        pa.field("model_route", _CODE),
-        pa.field("prompt_version", _CODE),
-        pa.field("retrieval_profile", _CODE),
+        pa.field("assignment_unit", _DICTIONARY),
+        pa.field("model_route", _DICTIONARY),
+        pa.field("prompt_version", _DICTIONARY),
+        pa.field("retrieval_profile", _DICTIONARY),
         pa.field("fallback_used", pa.bool_()),
         pa.field("failed", pa.bool_()),
         # outcomes: every number and boolean by its wire name; guardrails: {"value": …}
         pa.field("values", NUMBERS),
         # guardrails
-        pa.field("guardrail", _CODE),
-        pa.field("severity", _CODE),
+        pa.field("guardrail", _DICTIONARY),
+        pa.field("severity", _DICTIONARY),
         pa.field("confirmed", pa.bool_()),
         # the record as it was published, for dead letters and to order events of the same time
         pa.field("value", pa.binary(), nullable=False),
@@ -58,10 +58,10 @@ EVENT: Final = pa.schema(
         pa.field("cancelled", pa.bool_()),
         # CRC-32 of `value`, signed; with the event time, it is the duplicate key of an event without an ID
         pa.field("checksum", pa.int32()),
-        # where an event was read that was carried over from an earlier generation; null for all others
+        # for an event carried over from an earlier generation, where it was read; null for other events
         pa.field("origin_generation", pa.int32()),
         pa.field("origin_partition", pa.int32()),
-        pa.field("settings", _CODE),  # exposures: a JSON object of texts
+        pa.field("settings", _DICTIONARY),  # exposures: a JSON object of texts
     ]
 )
 
@@ -72,7 +72,7 @@ def utf8(schema: pa.Schema) -> pa.Schema:
 
 
 def plain_type(kind: pa.DataType) -> pa.DataType:
-    """Return the type with strings in place of dictionary codes, those in a map included."""
+    """Return the type with strings in place of dictionary codes, also in the keys of a map."""
     if pa.types.is_map(kind):
         return pa.map_(plain_type(kind.key_type), kind.item_type)
-    return pa.string() if kind == _CODE else kind
+    return pa.string() if kind == _DICTIONARY else kind

@@ -21,7 +21,7 @@ BOOLEAN_WORDS: Final = {
     **dict.fromkeys(["false", "f", "no", "n", "off"], 0.0),
 }
 
-_LARGEST: Final = 1e308
+_MAX_NUMBER: Final = 1e308
 
 _TYPES: Final = ["string", "number", "boolean", "null"]
 _VALUES: Final = {"type": [*_TYPES, "array"], "items": {"type": _TYPES}, "minItems": 1}
@@ -35,7 +35,7 @@ _NEGATION: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One field with the values that count, or with those that do not."""
+    """A field with the values that it must have, or must not have if `is_negated`."""
 
     field: str
     texts: tuple[str, ...]
@@ -60,22 +60,25 @@ class Condition:
 
         texts = {value for value in values if isinstance(value, str) and value}
         numbers = {+value for value in values if isinstance(value, int | float)}
-        if not all(abs(number) < _LARGEST for number in numbers):
+        if not all(abs(number) < _MAX_NUMBER for number in numbers):
             raise ValueError("must be a finite number")
         return cls(field, tuple(sorted(texts)), tuple(sorted(numbers)), None in values or "" in values, is_negated)
 
     @property
     def quoted_numbers(self) -> list[float]:
-        """The numbers that its texts spell."""
+        """The numbers that `texts` represent, such as 5 for "5"."""
         return [number for number in map(_read_number, self.texts) if number is not None]
 
     @property
     def needs_field(self) -> bool:
-        """Whether it says nothing about events without the field, so that such events may be broken."""
+        """Whether the condition assumes that the field exists, so that an event without the field may be broken."""
         return not (self.has_null or self.is_negated)
 
     def matches(self, value: object) -> bool:
-        """Return whether a field with this value counts. An object or a list is a value, but equals none."""
+        """Return whether a field with this value counts.
+
+        An object or a list is not null, but equals no listed value.
+        """
         if isinstance(value, Decimal):
             value = _read_number(str(value))
 
@@ -92,7 +95,10 @@ class Condition:
         return self.matches_stored(texts.get(self.field), numbers.get(self.field))
 
     def matches_stored(self, text: str | None, number: float | None) -> bool:
-        """Return the same, given the field's attribute and value. The value counts, unless the text is its spelling."""
+        """Return whether a field counts, given its stored attribute (`text`) and its stored value (`number`).
+
+        The number is used, unless the text is the original spelling of that number, such as "1.10".
+        """
         if number is None or (text is not None and as_number(text) == number):
             return self.matches(text)
         return self.matches(number)

@@ -1,4 +1,4 @@
-"""Converts the values of other systems' records to those of events. Pure."""
+"""Converts the values in other systems' records to the values of events. Pure."""
 
 import base64
 import math
@@ -24,7 +24,7 @@ ABSENCES: Final[Mapping[Absence, str]] = {
 }
 
 NAMES: Final = frozenset({"event", "eventId", "unitId", "flagKey", "experimentKey", "variation"})
-_PLAIN: Final = frozenset({str, int, float, bool})
+_SCALAR_TYPES: Final = frozenset({str, int, float, bool})
 
 
 def as_text(value: object) -> str | None:
@@ -58,18 +58,16 @@ _NOT_IN_MAP: Final = Absent("not_in_map")
 _WRONG_TYPE: Final = Absent("wrong_type")
 
 Converter = Callable[[Any], Any]
-"""Returns the value for the event, or `Absent`."""
+"""Returns the value for the event, or an `AbsentValue`."""
 
 
 def converter(name: str, origin: Origin) -> Converter:
-    convert = (
-        _name
-        if name in NAMES
-        else {"segments": _segments, "attributes": _attributes, "settings": _attributes}.get(name, _single)
-    )
+    """Return the function that converts a record's value for the event field `name`."""
+    by_field = {"segments": _to_segments, "attributes": _to_attributes, "settings": _to_attributes}
+    convert = _to_identifier if name in NAMES else by_field.get(name, _to_scalar)
     if name == "timestamp":
         zone = origin.zone if isinstance(origin, Conversion) else None
-        return partial(_time, ZoneInfo(zone) if zone else None)
+        return partial(_to_time, ZoneInfo(zone) if zone else None)
     if not isinstance(origin, Conversion):
         return convert
 
@@ -78,9 +76,9 @@ def converter(name: str, origin: Origin) -> Converter:
         otherwise = _NOT_IN_MAP if origin.otherwise is None else convert(origin.otherwise)
         return lambda value: table.get(as_text(value) or "", otherwise)
     if origin.times is not None:
-        convert = partial(_product, origin.times, convert)
+        convert = partial(_multiply, origin.times, convert)
     if origin.scale is not None:
-        return lambda value: convert(_decimal(value, origin.scale))
+        return lambda value: convert(_read_decimal(value, origin.scale))
     return convert
 
 
@@ -89,8 +87,8 @@ def unscaled_decimal(digits: bytes, scale: int) -> Decimal:
     return Decimal(int.from_bytes(digits, signed=True)).scaleb(-scale)
 
 
-def _decimal(value: object, scale: Any) -> object:  # noqa: ANN401 - whatever a record holds
-    """Read a decimal in bytes or Base64. One that is already a number stays."""
+def _read_decimal(value: object, scale: Any) -> object:  # noqa: ANN401 - whatever a record holds
+    """Read a decimal in bytes or Base64. A value that is already a number is returned unchanged."""
     try:
         digits = base64.b64decode(value, validate=True) if isinstance(value, str) else value
         return unscaled_decimal(digits, scale) if isinstance(digits, bytes) else value
@@ -98,43 +96,43 @@ def _decimal(value: object, scale: Any) -> object:  # noqa: ANN401 - whatever a 
         return _WRONG_TYPE
 
 
-def _name(value: object) -> object:
+def _to_identifier(value: object) -> object:
     return value if type(value) is str else as_text(value) or _WRONG_TYPE
 
 
-def _single(value: object) -> Any:  # noqa: ANN401 - whatever a record holds
-    if type(value) in _PLAIN:
+def _to_scalar(value: object) -> Any:  # noqa: ANN401 - whatever a record holds
+    if type(value) in _SCALAR_TYPES:
         return value
     if isinstance(value, Mapping) and value.keys() - {TYPE} == {"scale", "value"}:  # Debezium's VariableScaleDecimal
-        value = _decimal(value["value"], value["scale"])
-    return float(value) if isinstance(value, Decimal) else _name(value)
+        value = _read_decimal(value["value"], value["scale"])
+    return float(value) if isinstance(value, Decimal) else _to_identifier(value)
 
 
-def _segments(value: object) -> object:
+def _to_segments(value: object) -> object:
     names = [*map(as_text, value if isinstance(value, list) else [value])]
     return _WRONG_TYPE if None in names else names
 
 
-def _attributes(value: object) -> object:
+def _to_attributes(value: object) -> object:
     if not isinstance(value, Mapping):
         return _WRONG_TYPE
     return {str(name): text for name, part in value.items() if name != TYPE and (text := as_text(part))}
 
 
-def _product(factor: float, convert: Converter, value: object) -> object:
+def _multiply(factor: float, convert: Converter, value: object) -> object:
     try:
-        product = float(_single(value)) * factor
+        product = float(_to_scalar(value)) * factor
     except (TypeError, ValueError, OverflowError):
         return _WRONG_TYPE
     return convert(float(f"{product:.15g}")) if math.isfinite(product) else _WRONG_TYPE  # 7 * 0.01 is 0.07
 
 
-def _time(zone: tzinfo | None, value: object) -> datetime | Absent:
-    """Read a time. One that is unreadable fails its event: the record's time could be far from it."""
+def _to_time(zone: tzinfo | None, value: object) -> datetime | Absent:
+    """Read a time. An unreadable time fails the event, because the record's time could be far from the true time."""
     if isinstance(value, str):
         if value in UNSET:
             return Absent("no_value")
-        value = _parse(value)
+        value = _parse_time_text(value)
     elif isinstance(value, date) and not isinstance(value, datetime):
         value = datetime.combine(value, time())
 
@@ -152,7 +150,7 @@ def _time(zone: tzinfo | None, value: object) -> datetime | Absent:
     raise Incomplete("timestamp is neither an ISO 8601 time nor a Unix time between 2000 and 2100")
 
 
-def _parse(text: str) -> datetime | float | None:
+def _parse_time_text(text: str) -> datetime | float | None:
     if text[4:5] != "-":
         with suppress(ValueError):
             return float(text)

@@ -1,4 +1,4 @@
-"""Refusals, the reasons why a record is no valid event, and dead letters: such records as they are in `<topic>.dlq`.
+"""Refused records, the reasons for refusing them, and their form as dead letters in `<topic>.dlq`.
 
 A dead letter has the key, value and headers of its record, and headers that say what is wrong and where the record is.
 Its identity is the position of the record: the same dead letter may be sent more than once.
@@ -52,7 +52,7 @@ REPLAYED_HEADER: Final = "evidence.dlq.replayed"
 CHANGED_HEADER: Final = "evidence.changed"
 """What a replay corrected in the record, as JSON: `{"set": {"flagKey": "route"}, "shift": "-3600s"}`."""
 
-_OURS: Final = ("__dlq.errors.", "evidence.dlq.")
+_DLQ_HEADER_PREFIXES: Final = ("__dlq.errors.", "evidence.dlq.")
 _HEADERS: Final = {
     "topic": "__dlq.errors.topic",
     "partition": "__dlq.errors.partition",
@@ -68,13 +68,13 @@ _HEADERS: Final = {
     "timestamp_us": "evidence.dlq.timestamp",
     "version": "evidence.dlq.pipeline_version",
 }
-"""The headers of a dead letter, by field of `DeadLetter`. Each has all of them, but for `_OPTIONAL`."""
-_OPTIONAL: Final = frozenset({"flag", "variation"})
+"""The header for each field of `DeadLetter`. All are required, except for `_OPTIONAL_FIELDS`."""
+_OPTIONAL_FIELDS: Final = frozenset({"flag", "variation"})
 _GENERATION_HEADER: Final = "evidence.dlq.generation"  # absent in the first generation
-_LONGEST_COUNT: Final = 9  # digits
+_MAX_COUNT_DIGITS: Final = 9
 
-_MOST_PROBLEMS: Final = 20  # in the details of a refusal, which must fit into a header
-_LONGEST_TEXT: Final = 256  # characters of a field's name or of a message in the details
+_MAX_PROBLEMS: Final = 20  # in the details of a refusal, which must fit into a header
+_MAX_TEXT_LENGTH: Final = 256  # characters of a field's name or of a message in the details
 
 
 class Problem(TypedDict):
@@ -98,19 +98,20 @@ class Refusal:
 
 def problem(kind: str, path: Sequence[str | int], message: str) -> Problem:
     """Return a problem with the field at a path; long names and messages are cut."""
-    short = [step[:_LONGEST_TEXT] if isinstance(step, str) else step for step in path]
-    return {"type": kind, "loc": short, "msg": message[:_LONGEST_TEXT]}
+    short = [step[:_MAX_TEXT_LENGTH] if isinstance(step, str) else step for step in path]
+    return {"type": kind, "loc": short, "msg": message[:_MAX_TEXT_LENGTH]}
 
 
 def problems_of(invalid: ValidationError) -> list[Problem]:
     """Return the problems that pydantic found, at most twenty."""
     errors = invalid.errors(include_url=False, include_context=False, include_input=False)
-    return [problem(error["type"], error["loc"], error["msg"]) for error in errors[:_MOST_PROBLEMS]]
+    return [problem(error["type"], error["loc"], error["msg"]) for error in errors[:_MAX_PROBLEMS]]
 
 
 def refuse(record: Record, reason: Reason, stage: Stage, problems: Sequence[Problem]) -> Refusal:
-    """Refuse a record for at least one problem; the first makes the message."""
-    first, more = problems[0], len(problems) - 1
+    """Refuse a record for one or more problems. The first problem becomes the message."""
+    first = problems[0]
+    more = len(problems) - 1
     line = ": ".join(filter(None, (".".join(map(str, first["loc"])), first["msg"])))
     line = " ".join(line.split()) + (f" (and {more} more)" if more else "")
     return Refusal(reason, stage, line, msgspec.json.encode(problems).decode(), record)
@@ -125,20 +126,20 @@ def read_problems(details: str) -> list[Problem]:
 
 
 def wrong_field(details: str) -> str | None:
-    """Return the field of a refusal's first problem; of a map or a list, without the key, which may be any text."""
+    """Return the top-level field of a refusal's first problem. Keys of maps are omitted, since they may be any text."""
     problems = read_problems(details)
     return str(problems[0]["loc"][0]) if problems and problems[0]["loc"] else None
 
 
 def without_ours(headers: Iterable[Header]) -> list[Header]:
     """Return the headers that the record had before it became a dead letter, in order."""
-    return [header for header in headers if not header[0].startswith(_OURS)]
+    return [header for header in headers if not header[0].startswith(_DLQ_HEADER_PREFIXES)]
 
 
 def replay_count(headers: Iterable[Header]) -> int:
     """Return how often a record was replayed, by its headers; 0 for an invalid count."""
     counts = [value or b"" for name, value in headers if name == REPLAY_COUNT_HEADER]
-    return int(counts[-1]) if counts and counts[-1].isdigit() and len(counts[-1]) <= _LONGEST_COUNT else 0
+    return int(counts[-1]) if counts and counts[-1].isdigit() and len(counts[-1]) <= _MAX_COUNT_DIGITS else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,15 +169,24 @@ class DeadLetter:
     @classmethod
     def from_record(cls, key: bytes | None, value: bytes | None, headers: Headers) -> Self | None:
         """Read a record of a dead-letter topic; None if this software did not write it."""
-        ours = {name: (text or b"").decode(errors="replace") for name, text in headers if name.startswith(_OURS)}
+        dlq_headers = {
+            name: (text or b"").decode(errors="replace")
+            for name, text in headers
+            if name.startswith(_DLQ_HEADER_PREFIXES)
+        }
         try:
-            fields: dict[str, Any] = {field: ours[name] for field, name in _HEADERS.items() if field not in _OPTIONAL}
-            fields |= {field: ours.get(_HEADERS[field]) for field in _OPTIONAL}
-            fields |= {"partition": _number(fields["partition"], 2**31), "offset": _number(fields["offset"], 2**63)}
+            fields: dict[str, Any] = {
+                field: dlq_headers[name] for field, name in _HEADERS.items() if field not in _OPTIONAL_FIELDS
+            }
+            fields |= {field: dlq_headers.get(_HEADERS[field]) for field in _OPTIONAL_FIELDS}
+            fields |= {
+                "partition": _parse_int(fields["partition"], 2**31),
+                "offset": _parse_int(fields["offset"], 2**63),
+            }
             fields |= {field: parse_time(fields[field]) for field in ("failed_at_us", "timestamp_us")}
-            fields["generation"] = _number(ours.get(_GENERATION_HEADER, "1"), 2**31)
-            if "evidence.dlq.truncated" in ours:
-                fields["cut"] = (int(ours["evidence.dlq.size"]), ours["evidence.dlq.sha256"])
+            fields["generation"] = _parse_int(dlq_headers.get(_GENERATION_HEADER, "1"), 2**31)
+            if "evidence.dlq.truncated" in dlq_headers:
+                fields["cut"] = (int(dlq_headers["evidence.dlq.size"]), dlq_headers["evidence.dlq.sha256"])
         except (KeyError, ValueError):
             return None
         return cls(
@@ -194,18 +204,18 @@ class DeadLetter:
         return place if self.generation == 1 else f"{place}@{self.generation}"
 
     def headers(self) -> list[Header]:
-        """Return the record's own headers, in order, and then those that describe the dead letter."""
-        ours = {name: getattr(self, field) for field, name in _HEADERS.items()}
-        ours[REPLAY_COUNT_HEADER] = self.replay_count
+        """Return the record's own headers, in order, followed by the headers that describe the dead letter."""
+        dlq_headers = {name: getattr(self, field) for field, name in _HEADERS.items()}
+        dlq_headers[REPLAY_COUNT_HEADER] = self.replay_count
         for field in ("failed_at_us", "timestamp_us"):
-            ours[_HEADERS[field]] = format_time(getattr(self, field))
+            dlq_headers[_HEADERS[field]] = format_time(getattr(self, field))
         if self.generation > 1:
-            ours[_GENERATION_HEADER] = self.generation
+            dlq_headers[_GENERATION_HEADER] = self.generation
         if self.cut is not None:
             size, digest = self.cut
-            ours |= {"evidence.dlq.truncated": "true", "evidence.dlq.size": size, "evidence.dlq.sha256": digest}
+            dlq_headers |= {"evidence.dlq.truncated": "true", "evidence.dlq.size": size, "evidence.dlq.sha256": digest}
         return without_ours(self.original_headers) + [
-            (name, str(value).encode(errors="replace")) for name, value in ours.items() if value is not None
+            (name, str(value).encode(errors="replace")) for name, value in dlq_headers.items() if value is not None
         ]
 
     def truncated(self, limit: int) -> "DeadLetter":
@@ -213,19 +223,18 @@ class DeadLetter:
 
         A longer key is cut, too, and the record's own headers are left out if they are longer in total.
         """
-        value, key = self.value or b"", self.key or b""
-        headers = sum(len(name.encode()) + len(text or b"") for name, text in self.original_headers)
+        value = self.value or b""
+        key = self.key or b""
+        header_bytes = sum(len(name.encode()) + len(text or b"") for name, text in self.original_headers)
+        headers = self.original_headers if header_bytes <= limit else ()
+        cut = self.cut or (len(value), hashlib.sha256(value).hexdigest())
         return replace(
-            self,
-            key=self.key and key[:limit],
-            value=self.value and value[:limit],
-            original_headers=self.original_headers if headers <= limit else (),
-            cut=self.cut or (len(value), hashlib.sha256(value).hexdigest()),
+            self, key=self.key and key[:limit], value=self.value and value[:limit], original_headers=headers, cut=cut
         )
 
 
-def _number(text: str, end: int) -> int:
-    """Return the number in `[0, end)` that the text is; raises ValueError for anything else."""
+def _parse_int(text: str, end: int) -> int:
+    """Parse an integer in `[0, end)`; raises ValueError for anything else."""
     number = int(text)
     if not 0 <= number < end:
         raise ValueError("out of range")

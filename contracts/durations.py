@@ -9,19 +9,19 @@ MINUTE: Final = 60_000_000  # µs
 HOUR: Final = 60 * MINUTE
 DAY: Final = 24 * HOUR
 
-_LONGEST: Final = 100 * 366 * DAY  # a century; added to an event time, it still fits 64 bits
+_MAX_DURATION: Final = 100 * 366 * DAY  # a century; added to an event time, it still fits 64 bits
 
 _UNITS: Final = {"us": 1, "ms": 1_000, "s": 1_000_000, "m": MINUTE, "h": HOUR, "d": DAY, "w": 7 * DAY}
 _PART: Final = re.compile(r"([0-9]+)(?:\.([0-9]+))?(us|ms|[smhdw])", re.IGNORECASE)
 
 _N: Final = "[0-9]{1,18}"
 _SECONDS: Final = rf"{_N}(?:\.[0-9]{{1,6}})?S"
-_FORM: Final = (
+_PATTERN: Final = (
     rf"^(?:(?:{_N}w)?(?:{_N}d)?(?:{_N}h)?(?:{_N}m)?(?:{_N}s)?(?:{_N}ms)?(?:{_N}us)?"
     rf"|P(?:{_N}W)?(?:{_N}D)?(?:T(?:{_N}H(?:{_N}M)?(?:{_SECONDS})?|{_N}M(?:{_SECONDS})?|{_SECONDS}))?)$"
 )
-"""Both forms, for editors too. It also matches an empty text and `P`, which are shorter than `_SHORTEST`."""
-_SHORTEST: Final = 2
+"""Matches both notations, also in JSON Schemas. It matches "" and "P" too, which `_MIN_LENGTH` rules out."""
+_MIN_LENGTH: Final = 2
 
 
 def parse_duration(text: str) -> int:
@@ -31,13 +31,13 @@ def parse_duration(text: str) -> int:
     and ISO 8601 durations of weeks, days, hours, minutes and seconds (`PT0.5S`; months and years have no fixed length).
     Raises ValueError for anything else, and for more than a century.
     """
-    if len(text) < _SHORTEST or not re.fullmatch(_FORM, text):
+    if len(text) < _MIN_LENGTH or not re.fullmatch(_PATTERN, text):
         raise ValueError(f"{text[:64]!r} is not a duration; write it as 90s, 10m, 24h, 7d, 1h30m or PT10M")
     parts = _PART.findall(text)  # only seconds may have a fraction
-    found = sum(int(whole) * _UNITS[unit.lower()] + int(fraction.ljust(6, "0")) for whole, fraction, unit in parts)
-    if found > _LONGEST:
+    total = sum(int(whole) * _UNITS[unit.lower()] + int(fraction.ljust(6, "0")) for whole, fraction, unit in parts)
+    if total > _MAX_DURATION:
         raise ValueError(f"{text[:64]!r} is longer than a century")
-    return found
+    return total
 
 
 def format_duration(microseconds: int) -> str:
@@ -55,6 +55,6 @@ def _from_text(value: object) -> int:
 Duration = Annotated[
     int,
     BeforeValidator(_from_text),
-    WithJsonSchema({"type": "string", "minLength": _SHORTEST, "pattern": _FORM, "examples": ["10m", "24h"]}),
+    WithJsonSchema({"type": "string", "minLength": _MIN_LENGTH, "pattern": _PATTERN, "examples": ["10m", "24h"]}),
 ]
 """A pydantic field: text in the file, microseconds in Python."""

@@ -17,7 +17,10 @@ class ContractError(EvidenceError):
     def __init__(self, file: str, line: int, field: str, problem: str) -> None:
         field = shortened(field, MESSAGE_LENGTH)
         problem = shortened(problem, MESSAGE_LENGTH)
-        self.file, self.line, self.field, self.problem = file, line, field, problem
+        self.file = file
+        self.line = line
+        self.field = field
+        self.problem = problem
         super().__init__(f"{file}:{line}: {field}: {problem}")
 
 
@@ -115,7 +118,7 @@ class TopicsUnfit(KafkaError):
 
 
 def lack_of_space(error: BaseException) -> StorageUnavailable | None:
-    """Return the error to report if a library says that a disk is full. The lake reports its own disk."""
+    """Return the error to report if a library's error means a full disk. The lake's storage reports its own errors."""
     signs = ("No space left on device", "Disk quota exceeded", "max_temp_directory_size", "No usable temporary")
     if any(sign in str(error) for sign in signs):
         return StorageUnavailable("No space left on device; free space for the output, or name a larger disk in TMPDIR")

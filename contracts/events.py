@@ -1,6 +1,6 @@
 """The three kinds of event that services publish: the only definition of what they should send.
 
-An outcome or guardrail may name its unit alone: then it counts for each flag with a metric on it.
+An outcome or guardrail may name only its unit, and no flag. It then counts for each flag that has a metric on it.
 
 The decoder's fast reader and the JSON Schemas are made from these models. `contracts.wire_forms` brings other forms of
 an event into this one. Names are snake_case here and camelCase in JSON. Types are strict: no number in a string, no
@@ -41,15 +41,15 @@ Name = Annotated[str, StringConstraints(min_length=1, max_length=NAME_LENGTH)]
 UnitId = Annotated[str, StringConstraints(min_length=1, max_length=UNIT_ID_LENGTH)]
 
 
-_GREATEST: Final = sys.float_info.max
-_TIME: Final = (
+_MAX_FLOAT: Final = sys.float_info.max
+_TIME_PATTERN: Final = (
     r"^(?:1999-12-31|[2-9][0-9]{3}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01]))[Tt ]"
     r"(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](?:\.[0-9]+)?(?:[Zz]|[+-](?:[01][0-9]|2[0-3]):[0-5][0-9])$"
 )
 """An RFC 3339 time, as far as a pattern can describe it: it allows February 30, and the last hours of 1999."""
 
 
-def _event_time(value: object) -> int:
+def _validate_event_time(value: object) -> int:
     if not isinstance(value, str):
         raise PydanticCustomError("time_type", "Input should be a string that holds an RFC 3339 time with a zone")
     try:
@@ -63,7 +63,7 @@ def _event_time(value: object) -> int:
     return time
 
 
-def _number(value: object) -> bool | float:
+def _validate_number(value: object) -> bool | float:
     if isinstance(value, bool):
         return value
     if isinstance(value, int | float):
@@ -78,29 +78,29 @@ def _number(value: object) -> bool | float:
 
 EventTime = Annotated[
     int,
-    BeforeValidator(_event_time),
+    BeforeValidator(_validate_event_time),
     PlainSerializer(lambda time: format_time(time, "microseconds"), return_type=str, when_used="json"),
-    WithJsonSchema({"type": "string", "format": "date-time", "pattern": _TIME}),
+    WithJsonSchema({"type": "string", "format": "date-time", "pattern": _TIME_PATTERN}),
 ]
 """RFC 3339 text on the wire, microseconds since the epoch (UTC, truncated) in Python; not before the year 2000."""
 
 Number = Annotated[
     bool | float,
-    PlainValidator(_number),
-    WithJsonSchema({"type": ["boolean", "number"], "minimum": -_GREATEST, "maximum": _GREATEST}),
+    PlainValidator(_validate_number),
+    WithJsonSchema({"type": ["boolean", "number"], "minimum": -_MAX_FLOAT, "maximum": _MAX_FLOAT}),
 ]
 """A boolean, or a number that fits a double; whole numbers are read as doubles."""
 
 
-_ASSIGNED: Final[list[Any]] = [
+_WITH_FLAG: Final[list[Any]] = [
     {"required": [field, "variation"], "properties": {field: {"type": "string"}, "variation": {"type": "string"}}}
     for field in ("flagKey", "experimentKey")
 ]
 UNIT_ALONE: Final[dict[str, Any]] = {
     "properties": {field: {"type": "null"} for field in ("flagKey", "experimentKey", "variation")}
 }
-"""The JSON Schema of an outcome or guardrail that names its unit alone."""
-_RESULT: Final[dict[str, Any]] = {"anyOf": [*_ASSIGNED, UNIT_ALONE]}
+"""The JSON Schema of an outcome or guardrail that names no flag."""
+_WITH_OR_WITHOUT_FLAG: Final[dict[str, Any]] = {"anyOf": [*_WITH_FLAG, UNIT_ALONE]}
 _METRICS_NAMED: Final[dict[str, Any]] = {"propertyNames": {"minLength": 1, "maxLength": 256}}
 
 
@@ -112,7 +112,7 @@ class _Event(BaseModel):
         frozen=True,
         extra="forbid",
         alias_generator=to_camel,
-        json_schema_extra=_RESULT,
+        json_schema_extra=_WITH_OR_WITHOUT_FLAG,
         defer_build=True,  # most commands validate no event
     )
 
@@ -152,7 +152,7 @@ class _Event(BaseModel):
 class Exposure(_Event):
     """One request of a unit, as the user saw it; the route is what really ran."""
 
-    model_config = ConfigDict(json_schema_extra={"anyOf": _ASSIGNED})
+    model_config = ConfigDict(json_schema_extra={"anyOf": _WITH_FLAG})
 
     variation: Name = Field(description="The variation the unit was assigned.")
     assignment_unit: Name = Field(description="What a unit is: conversation, user, account, ...")
@@ -172,7 +172,7 @@ class Exposure(_Event):
 class Outcome(_Event):
     """A result: each further field is a metric, a boolean or a number."""
 
-    model_config = ConfigDict(extra="allow", json_schema_extra=_RESULT | _METRICS_NAMED)
+    model_config = ConfigDict(extra="allow", json_schema_extra=_WITH_OR_WITHOUT_FLAG | _METRICS_NAMED)
 
     __pydantic_extra__: dict[Name, Number]
 

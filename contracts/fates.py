@@ -1,4 +1,4 @@
-"""What becomes of valid records, and what makes facts unclean: closed sets, of which SQL that lists them is made."""
+"""The reasons why a valid record joins no fact, and the marks of facts. SQL that lists them is generated from here."""
 
 from typing import Final, Literal, get_args
 

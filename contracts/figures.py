@@ -1,4 +1,4 @@
-"""Values, shares and lengths of time as people read them, in all commands, pages and notifications."""
+"""Formats values, shares and durations for people, in all commands, pages and notifications."""
 
 from decimal import Decimal
 from typing import Final
@@ -8,12 +8,12 @@ from contracts.durations import DAY, HOUR, MINUTE
 _SMALL: Final = 1e-2
 _THOUSAND: Final = 1_000
 _TIME_UNITS: Final = ((DAY, "day", "d"), (HOUR, "hour", "h"), (MINUTE, "minute", "min"), (1_000_000, "second", "s"))
-_FEW: Final = 10
+_MAX_COUNT_WITH_DECIMAL: Final = 10
 _CURRENCIES: Final = {"USD": "$", "EUR": "€", "GBP": "£"}
 
 
 def amount(value: float | None, kind: str = "mean") -> str:
-    """Return a value by the kind of its metric, or by the measure of its rollback rule."""
+    """Format a value according to the kind of its metric, or the measure of its rollback rule."""
     if value is None:
         return "–"
     match kind:
@@ -22,11 +22,11 @@ def amount(value: float | None, kind: str = "mean") -> str:
         case "share" | "relative":
             return percent(value)
         case "points":
-            return f"{_number(value * 100)} points"
+            return f"{_format_number(value * 100)} points"
         case "minutes":
             return duration(value * MINUTE, short=True)
         case _:
-            return _number(value)
+            return _format_number(value)
 
 
 def in_unit(number: str, unit: str | None) -> str:
@@ -40,20 +40,21 @@ def in_unit(number: str, unit: str | None) -> str:
 
 
 def percent(value: float) -> str:
-    """Return a share with three digits, as beside a threshold: 5.25%."""
-    return f"{_number(value * 100)}%"
+    """Format a share with three significant digits, for comparison with a threshold: 5.25%."""
+    return f"{_format_number(value * 100)}%"
 
 
 def share(value: float) -> str:
-    """Return a share roughly, as in a sentence: 24%, with a digit where it is small."""
-    return f"{value * 100:.1f}%" if 0 < value < 10 * _SMALL and round(value * 1000) % 10 else f"{value * 100:.0f}%"
+    """Format a share for a sentence: 24%, or 2.4% if it is below 10%."""
+    needs_decimal = 0 < value < 10 * _SMALL and round(value * 1000) % 10
+    return f"{value * 100:.1f}%" if needs_decimal else f"{value * 100:.0f}%"
 
 
 def duration(microseconds: float, *, short: bool = False) -> str:
     """Return a length of time, as in 1 hour, 90 minutes or 2.5 days; `short` gives 1 h, 90 min or 2.5 d."""
     for size, name, symbol in _TIME_UNITS:
         count = max(microseconds, 0) / size
-        count = round(count, 1 if count < _FEW and size >= MINUTE else 0)
+        count = round(count, 1 if count < _MAX_COUNT_WITH_DECIMAL and size >= MINUTE else 0)
         unit = symbol if short else name if count == 1 else f"{name}s"
         if count == 1 or count >= 2:  # noqa: PLR2004 - 90 minutes read better than 1.5 hours
             break
@@ -61,11 +62,11 @@ def duration(microseconds: float, *, short: bool = False) -> str:
 
 
 def digits(value: float, most: int = 12) -> str:
-    """Return a number with at most so many significant digits, and never with an exponent."""
+    """Format a number with at most `max_digits` significant digits, and never with an exponent."""
     return f"{Decimal(f'{value or 0:.{most}g}'):,f}".replace("-", "−")
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     if abs(value) >= _THOUSAND - 0.5:
         return digits(round(value, 0))
     return digits(value, 3 if abs(value) >= _SMALL else 2)

@@ -1,7 +1,7 @@
 """The fields of a flag file: a `flag:` block, and an `experiment:` block on it.
 
-The descriptions are those of `docs/flag-files.md` and of the JSON Schema that editors read. Rules that concern several
-fields are in `contracts.flag_reader`.
+The descriptions also appear in `docs/flag-files.md` and in the JSON Schema that editors read. Rules that concern
+several fields are in `contracts.flag_reader`.
 """
 
 import re
@@ -19,27 +19,27 @@ from contracts.durations import DAY, Duration
 from contracts.events import EventTime, Name
 from contracts.margins import MarginField
 
-_LONGEST_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
+_MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
 
 _DAY_FORM: Final = "^[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])$"
 _DAY: Final = re.compile("[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
-def _window(microseconds: int) -> int:
-    if not 0 < microseconds <= _LONGEST_WINDOW:
+def _validate_window(microseconds: int) -> int:
+    if not 0 < microseconds <= _MAX_WINDOW:
         raise ValueError("must be longer than 0s and at most 90d")
     return microseconds
 
 
-def _day(value: object) -> date:
+def _parse_date(value: object) -> date:
     if isinstance(value, str) and _DAY.fullmatch(value):
         with suppress(ValueError):
             return date.fromisoformat(value)
     raise ValueError("is not a date; write it as 2026-06-07")
 
 
-def _variation(name: object) -> object:
-    """Return the text that YAML reads as another type where it has no quotes, as in `control: false`."""
+def _restore_variation_name(name: object) -> object:
+    """Convert an unquoted name back to text, if YAML has read it as another type, as in `control: false`."""
     if isinstance(name, bool):
         return "true" if name else "false"
     return str(name) if isinstance(name, int) else name
@@ -49,7 +49,7 @@ def _quote(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
-def _plain(value: object) -> object:
+def _validate_scalar(value: object) -> object:
     if not isinstance(value, str | int | float):
         raise ValueError("must be text, a number, true or false")  # noqa: TRY004 - pydantic reads ValueError
     return value
@@ -57,16 +57,18 @@ def _plain(value: object) -> object:
 
 VariationName = Annotated[
     Name,
-    BeforeValidator(_variation),
+    BeforeValidator(_restore_variation_name),
     WithJsonSchema({"type": ["string", "boolean", "integer"], "minLength": 1, "maxLength": 256}),
 ]
-WindowLength = Annotated[Duration, AfterValidator(_window)]
-Day = Annotated[date, BeforeValidator(_day), WithJsonSchema({"type": "string", "format": "date", "pattern": _DAY_FORM})]
+WindowLength = Annotated[Duration, AfterValidator(_validate_window)]
+Day = Annotated[
+    date, BeforeValidator(_parse_date), WithJsonSchema({"type": "string", "format": "date", "pattern": _DAY_FORM})
+]
 Text = Annotated[str, Field(max_length=4096)]
 TablePath = Annotated[str, Field(min_length=1, max_length=2048)]
 Share = Annotated[float, Field(ge=0, le=1)]
 UnitCount = Annotated[int, Field(ge=1)]
-PlainValue = Annotated[str | bool | float, BeforeValidator(_plain)]
+PlainValue = Annotated[str | bool | float, BeforeValidator(_validate_scalar)]
 
 State = Literal["offline", "internal", "canary", "ab", "decision", "cleanup"]
 MetricKind = Literal["proportion", "mean", "quantile"]
@@ -112,7 +114,7 @@ class RollbackDefault(_Block):
     default_variation: VariationName = Field(description="Variation that every unit gets after a rollback.")
 
 
-def _shape(variations: object) -> str:
+def _variations_tag(variations: object) -> str:
     """Return whether the variations of a flag are routes or plain values."""
     if isinstance(variations, dict) and any(isinstance(value, dict) for value in variations.values()):
         return "[routes]"
@@ -131,7 +133,7 @@ class Flag(_Block):
     variations: Annotated[
         Annotated[dict[Name, VariationRoute], Field(min_length=1), Tag("[routes]")]
         | Annotated[dict[Name, PlainValue], Field(min_length=1), Tag("[values]")],
-        Discriminator(_shape),
+        Discriminator(_variations_tag),
     ] = Field(
         description="The variations by the names that events have, each with the route that it runs, or with the value "
         "that the flag returns. A `string` names its model; `boolean` and `number` name no route, so the pipeline "
@@ -251,15 +253,15 @@ class RatioDefinition(_Block):
     margin: MarginField | None = Field(None, description=f"{_MARGIN}The default is that of other metrics.")
 
 
-def _metric_kind(fields: object) -> str:
-    """Return whether a metric divides two others."""
+def _metric_tag(fields: object) -> str:
+    """Return whether a metric is a ratio or a plain metric."""
     kind = fields.get("kind") if isinstance(fields, dict) else None
     return "[ratio]" if kind == "ratio" else "[metric]"
 
 
 AnyMetric = Annotated[
     Annotated[MetricDefinition, Tag("[metric]")] | Annotated[RatioDefinition, Tag("[ratio]")],
-    Discriminator(_metric_kind),
+    Discriminator(_metric_tag),
 ]
 
 
@@ -349,7 +351,7 @@ _RULES: Final = {
 }
 
 
-def _rule(fields: object) -> str:
+def _rule_tag(fields: object) -> str:
     """Return the kind of a rule, by a field that only this kind has."""
     names = fields.keys() if isinstance(fields, dict) else ()
     return next((rule for name, rule in _RULES.items() if name in names), "[fallback rule]")
@@ -363,7 +365,7 @@ RollbackRule = Annotated[
     | Annotated[MetricRule, Tag("[metric rule]")]
     | Annotated[FailureRule, Tag("[failure rule]")]
     | Annotated[FallbackRule, Tag("[fallback rule]")],
-    Discriminator(_rule),
+    Discriminator(_rule_tag),
 ]
 
 
@@ -438,4 +440,4 @@ FIELD_NAMES: Final = frozenset(str(field.alias) for field in _FIELDS)
 """Every name that a field can have, in whatever block."""
 
 SENTENCES: Final = frozenset(str(field.alias) for field in _FIELDS if field.annotation == Text | None)
-"""The fields among them that people write for people."""
+"""The fields that hold prose for people, such as descriptions."""

@@ -36,12 +36,12 @@ from contracts.yaml_lines import YamlFile, read_yaml
 FieldPath = tuple[str | int, ...]
 FieldProblem = tuple[FieldPath, str]  # a field, and what is wrong with it
 
-_ROUNDING: Final = 1e-9  # shares such as 0.1, 0.2 and 0.7 add up to a little more than 1
-YES_OR_NO: Final = frozenset(each for each in AGGREGATES if traits(each).is_answer) | {"each"}
-"""Aggregates that make or keep a boolean: those that a proportion may have."""
+_ROUNDING_ERROR: Final = 1e-9  # shares such as 0.1, 0.2 and 0.7 add up to a little more than 1
+YES_OR_NO: Final = frozenset(name for name in AGGREGATES if traits(name).is_answer) | {"each"}
+"""The aggregates that a proportion may have: they give a boolean for boolean readings."""
 
-_WITHOUT_FIELD: Final = frozenset(each for each in AGGREGATES if not traits(each).reads_values)
-_VALUES: Final = {
+_FIELDLESS_AGGREGATES: Final = frozenset(name for name in AGGREGATES if not traits(name).reads_values)
+_EXPECTED_VALUES: Final = {
     "json": "a route, such as {modelRoute: support_model_a}",
     "string": "the name of a model route",
     "boolean": "true or false",
@@ -51,18 +51,19 @@ _VALUES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ReadFlagFile:
-    """A flag file as far as it is valid."""
+    """The valid part of a flag file, and its errors."""
 
     yaml: YamlFile
-    document: FlagFile | None  # without invalid fields, but for names that are not defined; None if nothing remains
+    document: FlagFile | None
+    """The file without its invalid fields; None if nothing remains. References to undefined names are kept."""
     invalid: Collection[FieldPath]
-    errors: Sequence[ContractError]  # the most telling first
+    errors: Sequence[ContractError]  # the most helpful error first
     mistyped: Sequence[ContractError]
-    """Names with characters that people do not see. A lake may hold versions from before these were refused."""
+    """Names with invisible characters. They are listed separately, because a lake may hold old versions with them."""
 
     @property
     def all_errors(self) -> Sequence[ContractError]:
-        """Everything that is wrong with a file that people can still change."""
+        """All errors, including `mistyped`. They apply to new files, but not to the versions stored in a lake."""
         fields = {error.field for error in self.mistyped}
         return [*self.mistyped, *(error for error in self.errors if error.field not in fields)]
 
@@ -74,48 +75,57 @@ class ReadFlagFile:
 def read_flag_file(text: str, file: str) -> ReadFlagFile:
     """Read a flag file; `file` is its name in messages. Raises ContractError for text that is not YAML."""
     yaml = read_yaml(text, file)
-    document, found, left_out = _validated(yaml.content)
-    mistyped = [*_mistyped(yaml.content)]
-    problems = [field_problem(each) for each in sorted(found, key=lambda each: each["type"] != _MISSPELT)]
+    document, field_errors, invalid_paths = _validate_leniently(yaml.content)
+    mistyped = [*_find_invisible_characters(yaml.content)]
+
+    misspelt_first = sorted(field_errors, key=lambda error: error["type"] != _MISSPELT)
+    problems = [field_problem(error) for error in misspelt_first]
     if document is not None:
-        between = [each for each in _contradictions(document, yaml.content) if not _overlaps(each[0], left_out)]
-        problems += between
-        left_out |= {path for path, _ in between + mistyped}
-    errors, hidden = ([yaml.error(*problem) for problem in each] for each in (problems, mistyped))
-    return ReadFlagFile(yaml, document, left_out, errors, hidden)
+        contradictions = [
+            (path, problem)
+            for path, problem in _contradictions(document, yaml.content)
+            if not _overlaps(path, invalid_paths)
+        ]
+        problems += contradictions
+        invalid_paths |= {path for path, _ in contradictions + mistyped}
+
+    errors = [yaml.error(*problem) for problem in problems]
+    return ReadFlagFile(yaml, document, invalid_paths, errors, [yaml.error(*problem) for problem in mistyped])
 
 
 def _overlaps(path: FieldPath, others: Collection[FieldPath]) -> bool:
     return any(path[: len(other)] == other[: len(path)] for other in others)
 
 
-def _validated(content: Any) -> tuple[FlagFile | None, list[ErrorDetails], set[FieldPath]]:  # noqa: ANN401 - whatever YAML holds
-    """Return the file without its invalid fields, what is wrong with those, and their paths."""
-    found: list[ErrorDetails] = []
-    left_out: set[FieldPath] = set()
+def _validate_leniently(content: Any) -> tuple[FlagFile | None, list[ErrorDetails], set[FieldPath]]:  # noqa: ANN401 - whatever YAML holds
+    """Return the file without its invalid fields, the errors of these fields, and their paths."""
+    first_errors: list[ErrorDetails] = []
+    invalid_paths: set[FieldPath] = set()
     while True:
         try:
-            return FlagFile.model_validate_json(json.dumps(content)), found, left_out
+            return FlagFile.model_validate_json(json.dumps(content)), first_errors, invalid_paths
         except ValidationError as invalid:
             errors = invalid.errors(include_input=False, include_url=False)
-        found = found or errors
-        # A block that lacks a required field goes as a whole.
-        paths = {_path(each)[:-1] if each["type"] == "missing" else _path(each) for each in errors}
-        if () in paths or paths <= left_out:
-            return None, found, left_out
-        left_out |= paths
-        content = _without(content, paths)
+        first_errors = first_errors or errors
+        # A block that lacks a required field is removed entirely.
+        paths = {_path(error)[:-1] if error["type"] == "missing" else _path(error) for error in errors}
+        if () in paths or paths <= invalid_paths:
+            return None, first_errors, invalid_paths
+        invalid_paths |= paths
+        content = _remove_fields(content, paths)
 
 
-def _without(content: Any, paths: Collection[FieldPath], here: FieldPath = ()) -> Any:  # noqa: ANN401
-    """Return the content but for the fields at these paths."""
+def _remove_fields(content: Any, paths: Collection[FieldPath], parent: FieldPath = ()) -> Any:  # noqa: ANN401
+    """Return the content without the fields at these paths."""
     match content:
         case dict():
-            kept = {key: (value, (*here, key)) for key, value in content.items()}
-            return {key: _without(value, paths, path) for key, (value, path) in kept.items() if path not in paths}
+            children = {key: (value, (*parent, key)) for key, value in content.items()}
+            return {
+                key: _remove_fields(value, paths, path) for key, (value, path) in children.items() if path not in paths
+            }
         case list():
-            items = ((value, (*here, index)) for index, value in enumerate(content))
-            return [_without(value, paths, path) for value, path in items if path not in paths]
+            items = ((value, (*parent, index)) for index, value in enumerate(content))
+            return [_remove_fields(value, paths, path) for value, path in items if path not in paths]
         case _:
             return content
 
@@ -147,11 +157,11 @@ _PROBLEMS: Final[Mapping[str, str]] = {
     "too_short": "is empty; add at least one entry",
     "json_invalid": "has half a surrogate pair; write the character itself",
 }
-"""By pydantic's type of error, whose context fills in the rest."""
+"""The message for each type of pydantic error. The error's context fills in the placeholders."""
 
 
 def _path(error: ErrorDetails) -> FieldPath:
-    """Return where the error is, without the steps that pydantic takes inside itself, such as `[key]`."""
+    """Return the path of an error, without pydantic's internal steps such as `[key]`."""
     return tuple(step for step in error["loc"] if not (isinstance(step, str) and step.startswith("[")))
 
 
@@ -169,19 +179,19 @@ def _problem(error: ErrorDetails, field_names: Collection[str]) -> str:
     return problem.format(**error.get("ctx", {})) if problem else error["msg"].removeprefix("Value error, ")
 
 
-def _mistyped(content: Any, here: FieldPath = ()) -> Iterator[FieldProblem]:  # noqa: ANN401
-    """Yield the names and texts with characters that people do not see."""
+def _find_invisible_characters(content: Any, path: FieldPath = ()) -> Iterator[FieldProblem]:  # noqa: ANN401
+    """Yield the names and texts that have invisible characters or typographic quotes."""
     match content:
         case dict():
             for key, value in content.items():
                 if problem := hidden_in_name(key):
-                    yield (*here, key), problem
-                yield from _mistyped(value, (*here, key))
+                    yield (*path, key), problem
+                yield from _find_invisible_characters(value, (*path, key))
         case list():
             for index, value in enumerate(content):
-                yield from _mistyped(value, (*here, index))
-        case str() if problem := (hidden_in_text if here and here[-1] in SENTENCES else hidden_in_name)(content):
-            yield here, problem
+                yield from _find_invisible_characters(value, (*path, index))
+        case str() if problem := (hidden_in_text if path and path[-1] in SENTENCES else hidden_in_name)(content):
+            yield path, problem
 
 
 # errors between fields
@@ -189,18 +199,19 @@ def _mistyped(content: Any, here: FieldPath = ()) -> Iterator[FieldProblem]:  # 
 
 def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:  # noqa: ANN401
     """Yield the fields that contradict others. A name counts as defined even if its definition is invalid."""
-    flag, experiment = document.flag, document.experiment
+    flag = document.flag
+    experiment = document.experiment
     variations = content["flag"]["variations"]
-    yield from _wrong_values(flag)
+    yield from _check_variation_values(flag)
     if flag.rollback:
-        yield from _undefined(("flag", "rollback", "defaultVariation"), flag.rollback.default_variation, variations)
+        yield from _check_defined(("flag", "rollback", "defaultVariation"), flag.rollback.default_variation, variations)
     if experiment is None:
         return
     if experiment.control is not None:
-        yield from _undefined(("experiment", "control"), experiment.control, variations)
+        yield from _check_defined(("experiment", "control"), experiment.control, variations)
     for name in experiment.allocation or {}:
-        yield from _undefined(("experiment", "allocation", name), name, variations)
-    if sum((experiment.allocation or {}).values()) > 1 + _ROUNDING:
+        yield from _check_defined(("experiment", "allocation", name), name, variations)
+    if sum((experiment.allocation or {}).values()) > 1 + _ROUNDING_ERROR:
         yield ("experiment", "allocation"), "adds up to more than 1"
     for index, (earlier, later) in enumerate(pairwise(experiment.states), 1):
         if later.from_ <= earlier.from_:
@@ -208,11 +219,11 @@ def _contradictions(document: FlagFile, content: Any) -> Iterator[FieldProblem]:
     for name, metric in experiment.metrics.items():
         path = ("experiment", "metrics", name)
         if isinstance(metric, RatioDefinition):
-            yield from _wrong_ratio(metric, path, experiment, content["experiment"]["metrics"])
+            yield from _check_ratio(metric, path, experiment, content["experiment"]["metrics"])
         else:
-            yield from _wrong_metric(metric, path, experiment.attributes)
+            yield from _check_metric(metric, path, experiment.attributes)
     metrics = content["experiment"].get("metrics")  # may be of any type
-    yield from _wrong_names(experiment, metrics if isinstance(metrics, dict) else ())
+    yield from _check_references(experiment, metrics if isinstance(metrics, dict) else ())
     yield from _rules_without_control(experiment, variations)
 
 
@@ -223,7 +234,7 @@ def _rules_without_control(experiment: Experiment, variations: Collection[str]) 
             yield ("experiment", "rollbackWhen", name), "compares with control; name it in experiment.control"
 
 
-def _wrong_values(flag: Flag) -> Iterator[FieldProblem]:
+def _check_variation_values(flag: Flag) -> Iterator[FieldProblem]:
     for name, value in flag.variations.items():
         match flag.type, value:
             case (_, VariationRoute()) | ("boolean", bool()):
@@ -233,10 +244,13 @@ def _wrong_values(flag: Flag) -> Iterator[FieldProblem]:
             case "number", float() if not isinstance(value, bool):
                 pass
             case _:
-                yield ("flag", "variations", name), f"must be {_VALUES[flag.type]}, as the flag is of type {flag.type}"
+                yield (
+                    ("flag", "variations", name),
+                    f"must be {_EXPECTED_VALUES[flag.type]}, as the flag is of type {flag.type}",
+                )
 
 
-def _wrong_metric(
+def _check_metric(
     metric: MetricDefinition, path: FieldPath, attributes: Collection[str] | None
 ) -> Iterator[FieldProblem]:
     named = [name for name in ("event", "guardrail", "table") if getattr(metric, name) is not None]
@@ -244,19 +258,19 @@ def _wrong_metric(
         yield (*path, "event"), "is missing; add it"
     if len(named) > 1:
         yield (*path, named[-1]), f"stands in place of {named[0]}; remove one of them"
-    yield from _wrong_field(metric, path) if metric.table is None else _wrong_columns(metric, path)
-    yield from _wrong_kind(metric, path)
-    yield from _wrong_conditions(metric, path)
+    yield from _check_field(metric, path) if metric.table is None else _check_columns(metric, path)
+    yield from _check_kind(metric, path)
+    yield from _check_conditions(metric, path)
     if metric.after is not None and metric.after >= metric.window:
         yield (*path, "after"), "must be shorter than window, which is also measured from the first exposure"
     if attributes is not None and metric.unit not in {None, *attributes}:  # facts would not keep it
         yield (*path, "unit"), f"{metric.unit!r} is not in experiment.attributes; add it there"
 
 
-def _wrong_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+def _check_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
     if metric.columns is not None:
         yield (*path, "columns"), "is only for table; add the table, or remove it"
-    if metric.field is None and metric.guardrail is None and metric.aggregate not in _WITHOUT_FIELD:
+    if metric.field is None and metric.guardrail is None and metric.aggregate not in _FIELDLESS_AGGREGATES:
         yield path, "has no field; add one, or use aggregate: count or aggregate: happened"
     if metric.field is not None and metric.guardrail is not None:
         yield (*path, "field"), "is only for outcomes, as a guardrail has one value; remove it"
@@ -264,7 +278,7 @@ def _wrong_field(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldPro
         yield (*path, "field"), "is not for aggregate: happened; remove it, or use aggregate: any with missing: 0"
 
 
-def _wrong_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+def _check_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
     """Yield conditions on the contract's own fields, which events do not keep among their values."""
     if metric.table is None:
         fields = FIELD_READERS["outcome"].keys() | ({"guardrail"} if metric.guardrail else set())
@@ -272,8 +286,8 @@ def _wrong_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[Fie
             yield (*path, "where", name), "is a field of all events; name one of your own, or an attribute"
 
 
-def _wrong_places(metric: MetricDefinition, columns: TableColumns, path: FieldPath) -> Iterator[FieldProblem]:
-    """Yield what keeps the rows of a table from having a unit and a time."""
+def _check_unit_and_time(metric: MetricDefinition, columns: TableColumns, path: FieldPath) -> Iterator[FieldProblem]:
+    """Check that a table has either columns for the unit and the time, or a column for the trace."""
     for name in ("unit", "time"):
         if columns.trace is None and getattr(columns, name) is None:
             yield (*path, "columns", name), "is missing; add it, or name a trace in place of unit and time"
@@ -283,27 +297,27 @@ def _wrong_places(metric: MetricDefinition, columns: TableColumns, path: FieldPa
         yield (*path, "unit"), "is not for a table of traces, whose exposures give the unit; remove it"
 
 
-def _wrong_columns(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+def _check_columns(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
     if metric.columns is not None:
-        yield from _wrong_places(metric, metric.columns, path)
+        yield from _check_unit_and_time(metric, metric.columns, path)
     if metric.field is not None:
         yield (*path, "field"), "is only for events; name the column of the table in columns, as value"
     if metric.columns is None:
         yield (*path, "columns"), "is missing; add it, such as {unit: customer, time: refunded_at, value: amount}"
-    elif metric.columns.value is None and metric.aggregate not in _WITHOUT_FIELD:
+    elif metric.columns.value is None and metric.aggregate not in _FIELDLESS_AGGREGATES:
         yield (*path, "columns"), "has no value; add one, or use aggregate: count or aggregate: happened"
     elif metric.columns.value is not None and metric.aggregate == "happened":
-        what = "is not for aggregate: happened; remove it, or use aggregate: any with missing: 0"
-        yield (*path, "columns", "value"), what
+        problem = "is not for aggregate: happened; remove it, or use aggregate: any with missing: 0"
+        yield (*path, "columns", "value"), problem
 
 
-def _wrong_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
-    """Yield what contradicts the kind of a metric."""
+def _check_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+    """Yield the fields that contradict the kind of a metric."""
     if metric.kind == "proportion" and metric.aggregate not in YES_OR_NO:
         yield (*path, "aggregate"), f"must be one of {', '.join(sorted(YES_OR_NO))} for a proportion"
     if metric.kind != "proportion" and metric.aggregate == "happened":
         yield (*path, "kind"), "must be proportion for aggregate: happened"
-    if metric.missing is not None and metric.aggregate in _WITHOUT_FIELD and metric.missing != 0:
+    if metric.missing is not None and metric.aggregate in _FIELDLESS_AGGREGATES and metric.missing != 0:
         yield (*path, "missing"), f"is always 0 for aggregate: {metric.aggregate}; remove it"
     elif metric.missing is not None and metric.aggregate == "each":
         yield (*path, "missing"), "is not for aggregate: each, which compares calls; remove it"
@@ -315,12 +329,12 @@ def _wrong_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProb
         yield (*path, "quantile"), "is only for kind: quantile; remove it"
 
 
-def _wrong_ratio(
+def _check_ratio(
     ratio: RatioDefinition, path: FieldPath, experiment: Experiment, metrics: Collection[str]
 ) -> Iterator[FieldProblem]:
     for field in ("numerator", "denominator"):
         name = getattr(ratio, field)
-        yield from _undefined((*path, field), name, metrics)
+        yield from _check_defined((*path, field), name, metrics)
         part = experiment.metrics.get(name)
         if part is not None and part.kind in {"ratio", "quantile"}:
             yield (*path, field), f"{name!r} is a {part.kind}; name a proportion or a mean"
@@ -332,37 +346,38 @@ def _wrong_ratio(
         yield (*path, "denominator"), "has another unit than the numerator; give both metrics the same unit"
 
 
-def _wrong_names(experiment: Experiment, metrics: Collection[str]) -> Iterator[FieldProblem]:
-    here, kept = "experiment", experiment.attributes
+def _check_references(experiment: Experiment, metrics: Collection[str]) -> Iterator[FieldProblem]:
+    block = "experiment"
+    attributes = experiment.attributes
     if experiment.primary_metric is not None:
-        yield from _undefined((here, "primaryMetric"), experiment.primary_metric, metrics)
+        yield from _check_defined((block, "primaryMetric"), experiment.primary_metric, metrics)
     for index, name in enumerate(experiment.guardrail_metrics):
-        yield from _undefined((here, "guardrailMetrics", index), name, metrics)
-    for field, names in (("guardrailMetrics", experiment.guardrail_metrics), ("attributes", kept or ())):
+        yield from _check_defined((block, "guardrailMetrics", index), name, metrics)
+    for field, names in (("guardrailMetrics", experiment.guardrail_metrics), ("attributes", attributes or ())):
         seen: set[str] = set()
         for index, name in enumerate(names):
             if name in seen:
-                yield (here, field, index), f"{name!r} is there twice; remove one"
+                yield (block, field, index), f"{name!r} is there twice; remove one"
             seen.add(name)
-    yield from _wrong_rules(experiment, metrics)
+    yield from _check_rules(experiment, metrics)
 
 
-def _wrong_rules(experiment: Experiment, metrics: Collection[str]) -> Iterator[FieldProblem]:
-    kept = experiment.attributes
+def _check_rules(experiment: Experiment, metrics: Collection[str]) -> Iterator[FieldProblem]:
+    attributes = experiment.attributes
     for name, rule in experiment.rollback_when.items():
         path = ("experiment", "rollbackWhen", name)
         if isinstance(rule, ComparisonRule | MetricRule | SegmentRule):
-            yield from _undefined((*path, "metric"), rule.metric, metrics)
+            yield from _check_defined((*path, "metric"), rule.metric, metrics)
         if isinstance(rule, MetricRule):
-            yield from _unfit_for_threshold((*path, "metric"), rule.metric, experiment)
+            yield from _check_threshold_metric((*path, "metric"), rule.metric, experiment)
         if isinstance(rule, MetricRule) and (rule.above is None) == (rule.below is None):
             yield path, "must have either above or below"
-        if isinstance(rule, SegmentRule) and kept is not None and rule.attribute not in kept:
+        if isinstance(rule, SegmentRule) and attributes is not None and rule.attribute not in attributes:
             yield (*path, "attribute"), f"{rule.attribute!r} is not in experiment.attributes; add it there"
 
 
-def _unfit_for_threshold(path: FieldPath, name: str, experiment: Experiment) -> Iterator[FieldProblem]:
-    """Yield a metric that cannot be computed from the last minutes of events."""
+def _check_threshold_metric(path: FieldPath, name: str, experiment: Experiment) -> Iterator[FieldProblem]:
+    """Check that a metric can be computed from the last minutes of events, as a threshold rule needs."""
     match experiment.metrics.get(name):
         case RatioDefinition():
             reason = "is a ratio"
@@ -377,7 +392,7 @@ def _unfit_for_threshold(path: FieldPath, name: str, experiment: Experiment) -> 
     yield path, f"{name!r} {reason}, so it cannot have a threshold; use a rule with worseBy"
 
 
-def _undefined(path: FieldPath, name: str, defined: Collection[str]) -> Iterator[FieldProblem]:
+def _check_defined(path: FieldPath, name: str, defined: Collection[str]) -> Iterator[FieldProblem]:
     if name not in defined:
-        instead = f"; use one of {', '.join(sorted(defined))}" if defined else ""
-        yield path, f"{name!r} is not defined{instead}"
+        hint = f"; use one of {', '.join(sorted(defined))}" if defined else ""
+        yield path, f"{name!r} is not defined{hint}"

@@ -18,6 +18,7 @@ from contracts.conditions import Condition
 from contracts.durations import DAY
 from contracts.errors import ContractError
 from contracts.flag_files import (
+    Assignment,
     Experiment,
     Flag,
     FlagFile,
@@ -42,7 +43,7 @@ DEFAULT_WINDOW: Final = DAY  # the metric window of a flag without metrics
 ALLOWED_EARLINESS: Final = 10_000_000
 """How long before the start of a metric window an outcome or guardrail still belongs to it, in µs.
 
-Services round times to whole seconds, and the clocks of two machines differ by a few.
+Services round times to whole seconds, and the clocks of two machines may differ by a few seconds.
 """
 _MEASURES: Final = {
     **dict.fromkeys(["ms", "millis", "milliseconds"], "ms"),
@@ -85,24 +86,29 @@ class Route:
 
     @classmethod
     def reported(cls, model: str | None, prompt: str | None, retrieval: str | None, settings: str | None) -> "Route":
-        """Return what an exposure ran, given its `REPORTED` columns."""
+        """Return the route that an exposure ran, given its `ROUTE_COLUMNS`."""
         return cls(model, prompt, retrieval, settings=read_settings(settings))
 
     @property
     def parts(self) -> dict[str, str]:
-        """All that it names: `DIMENSIONS`, and settings such as `settings.tools`."""
+        """Every value that the route specifies: `ROUTE_DIMENSIONS`, and settings such as `settings.tools`."""
         dimensions = {name: getattr(self, name) for name in DIMENSIONS if getattr(self, name) is not None}
         return dimensions | {f"settings.{name}": value for name, value in self.settings.items()}
 
     def differences(self, other: "Route") -> list[str]:
-        """Return the `parts` that the two do not have in common."""
-        own, others = self.parts, other.parts
-        return [part for part in own | others if own.get(part) != others.get(part)]
+        """Return the `parts` that differ between the routes, including parts that only one route specifies."""
+        parts = self.parts
+        other_parts = other.parts
+        return [part for part in parts | other_parts if parts.get(part) != other_parts.get(part)]
 
     def conflicts(self, other: "Route") -> dict[str, tuple[str, str]]:
-        """Return the `parts` that both name with different values, and these values."""
-        others = other.parts
-        return {part: (own, others[part]) for part, own in self.parts.items() if others.get(part, own) != own}
+        """Return the `parts` that both routes specify with different values, each with both values."""
+        other_parts = other.parts
+        return {
+            part: (value, other_parts[part])
+            for part, value in self.parts.items()
+            if other_parts.get(part, value) != value
+        }
 
     def with_values_of(self, other: "Route") -> "Route":
         """Return this route with the other's value for each of their `conflicts`."""
@@ -126,7 +132,7 @@ class Route:
     def drift(
         self, model: str | None, prompt: str | None, retrieval: str | None, settings: str | None = None
     ) -> list[str]:
-        """Return the `parts` in which an exposure differs from this route; None is what it does not say."""
+        """Return the `parts` in which an exposure differs from this route. An unreported part (None) never differs."""
         drifted = [*self.conflicts(Route.reported(None, prompt, retrieval, settings))]
         models = filter(None, [model, *step_models(settings)])
         return drifted if all(map(self.accepts_model, models)) else ["model_route", *drifted]
@@ -137,7 +143,7 @@ class Table:
     """Files outside the lake whose rows are events, and the columns that a metric reads besides its value."""
 
     path: str
-    """As the flag file has it."""
+    """The path as it is written in the flag file."""
     unit: str
     """The column with the ID of the unit, or of a trace."""
     time: str | None
@@ -165,16 +171,16 @@ class Metric:
     """The value of a unit without any event; None if it has no value."""
     margin: Margin | None = None  # as the flag file names it
     unit: str | None = None
-    """The attribute of exposures that names whose events are read; None for the assigned unit."""
+    """The attribute of exposures that names the metric's unit, such as `customer_id`; None for the assigned unit."""
     table: Table | None = None
     per_call: bool = False
     """Whether readouts compare single events (`aggregate: each`). Facts hold the mean of a unit's events."""
     where: tuple[Condition, ...] = ()
-    """What an event must have to count."""
+    """The conditions that an event must meet to count."""
     after_us: int = 0
-    """Events count from this long after the window's start; with 0, also those that are a little early."""
+    """Events count from this long after the window's start. With 0, they may be `ALLOWED_EARLINESS` early."""
     measured_in: str | None = None
-    """What its values are in, such as `ms`; None if that is unknown."""
+    """The unit of measurement, such as `ms`; None if it is unknown."""
 
     @property
     def least_age(self) -> int:
@@ -183,7 +189,7 @@ class Metric:
 
     @property
     def parts(self) -> "tuple[Metric, ...]":
-        """The metric itself: the only one that it is computed from."""
+        """Only the metric itself, so that callers can treat metrics and ratios alike."""
         return (self,)
 
 
@@ -214,7 +220,7 @@ class Ratio:
 
     @property
     def measured_in(self) -> str | None:
-        """That of the numerator, unless the denominator has one too."""
+        """The numerator's unit of measurement; None if the denominator also has a unit."""
         return None if self.denominator.measured_in else self.numerator.measured_in
 
     @property
@@ -232,21 +238,21 @@ class Contract:
     text: str = field(compare=False, repr=False)
     file: str = field(compare=False)
     experiment_key: str | None = field(compare=False)
-    window_us: int = field(compare=False)  # the longest metric window, but for metrics that read tables
+    window_us: int = field(compare=False)  # the longest metric window, ignoring metrics that read tables
     assignment_unit: str | None = field(compare=False)
     eligible_segment: str | None = field(compare=False)
     exclusions: tuple[str, ...] = field(compare=False)
-    attributes: tuple[str, ...] | None = field(compare=False)  # that facts keep; None keeps all
+    attributes: tuple[str, ...] | None = field(compare=False)  # the attributes that facts keep; None keeps all
     variations: Mapping[str, Route] = field(compare=False)
     states: tuple[tuple[State, int], ...] = field(compare=False)  # (state, from in µs), ascending
-    fact_metrics: tuple[Metric, ...] = field(compare=False)  # of outcomes: those in facts
+    fact_metrics: tuple[Metric, ...] = field(compare=False)  # the metrics of outcomes that facts store
     all_metrics: tuple[Metric | Ratio, ...] = field(compare=False)  # all metrics, for readouts; in the file's order
     flag: Flag = field(compare=False, repr=False)  # the two blocks of the file, with all their fields
     experiment: Experiment | None = field(compare=False, repr=False)
 
     @property
     def unit(self) -> str | None:
-        """What a unit is, by `unit_kind`."""
+        """The assignment unit, normalised by `unit_kind`."""
         return unit_kind(self.assignment_unit) if self.assignment_unit else None
 
     @property
@@ -278,12 +284,12 @@ class Contract:
 
     @property
     def quoted_fields(self) -> frozenset[str]:
-        """Those that are compared with a text such as "1.10". Outcomes keep their spelling beside their number."""
+        """The fields that conditions compare with a text such as "1.10". Outcomes keep their text and their number."""
         parts = (part for metric in self.all_metrics for part in metric.parts if part.reads == "outcome")
         return frozenset(condition.field for part in parts for condition in part.where if condition.quoted_numbers)
 
     def metric(self, name: str) -> Metric | Ratio:
-        """Return the metric with this name; one that a rule names is there."""
+        """Return the metric with this name. Every metric that a rule names is sure to exist."""
         return next(metric for metric in self.all_metrics if metric.name == name)
 
     @property
@@ -316,9 +322,9 @@ class ContractBook:
         flags: dict[str, Contract] = {}
         experiments: dict[str, Contract] = {}
         for contract in contracts:
-            _enter(flags, contract.flag_key, contract, "flag.key")
+            _add_unique(flags, contract.flag_key, contract, "flag.key")
             if contract.experiment_key is not None:
-                _enter(experiments, contract.experiment_key, contract, "experiment.key")
+                _add_unique(experiments, contract.experiment_key, contract, "experiment.key")
         self.flags: Mapping[str, Contract] = MappingProxyType(flags)
         self.experiments: Mapping[str, Contract] = MappingProxyType(experiments)
         self.versions: Mapping[str, Contract] = MappingProxyType({c.version: c for c in flags.values()})
@@ -341,12 +347,12 @@ def load_contract(text: str, file: str, *, is_new: bool = False) -> Contract:
     """Read one flag file; `file` is its name in messages.
 
     Raises ContractError, and nothing else, for the first error: its file, line and field, and what to write instead.
-    Versions that a lake keeps may have names with characters that people do not see; a file that is new may not.
+    With `is_new`, names with invisible characters are errors too. Old versions in a lake may have such names.
     """
-    read = read_flag_file(text, file)
-    errors = read.all_errors if is_new else read.errors
-    if read.document is not None and not errors:
-        return contract_of(read.document, text, file)
+    parsed = read_flag_file(text, file)
+    errors = parsed.all_errors if is_new else parsed.errors
+    if parsed.document is not None and not errors:
+        return contract_of(parsed.document, text, file)
     first, *more = errors
     if not more:
         raise first
@@ -360,30 +366,35 @@ def read_contracts(files: Mapping[str, str]) -> ContractBook:
 
 
 def unit_kind(name: str) -> str:
-    """Return what a unit is, however it is written: `conversation` for `conversation_id` and `conversationId`."""
+    """Normalise the name of an assignment unit: `conversation` for `conversation_id` and `conversationId`."""
     return name.removesuffix("_id").removesuffix("Id").lower()
 
 
 def contract_of(document: FlagFile, text: str, file: str) -> Contract:
     """Return the contract that a valid document stands for; `text` is what it was read from."""
-    flag, experiment = document.flag, document.experiment
-    all_metrics = _metrics(experiment, flag.key) if experiment else ()
-    of_events = [each for each in all_metrics if isinstance(each, Metric) and each.table is None]
-    fact_metrics = tuple(each for each in of_events if each.unit is None and each.reads == "outcome")
-    assignment = flag.assignment
+    flag = document.flag
+    experiment = document.experiment
+    all_metrics = _build_metrics(experiment, flag.key) if experiment else ()
+    event_metrics = [metric for metric in all_metrics if isinstance(metric, Metric) and metric.table is None]
+    fact_metrics = tuple(metric for metric in event_metrics if metric.unit is None and metric.reads == "outcome")
+    window_us = max((metric.window_us for metric in event_metrics), default=DEFAULT_WINDOW)
+
+    assignment = flag.assignment or Assignment.model_validate({})
+    routes = {name: _build_route(flag, value) for name, value in flag.variations.items()}
+    states = tuple((entry.state, entry.from_) for entry in experiment.states) if experiment else ()
     return Contract(
         flag_key=flag.key,
         version=hashlib.sha256(text.encode()).hexdigest()[:_VERSION_LENGTH],
         text=text,
         file=file,
         experiment_key=experiment.key if experiment else None,
-        window_us=max((metric.window_us for metric in of_events), default=DEFAULT_WINDOW),
-        assignment_unit=assignment.unit if assignment else None,
-        eligible_segment=assignment.eligible_segment if assignment else None,
-        exclusions=assignment.exclusions if assignment else (),
+        window_us=window_us,
+        assignment_unit=assignment.unit,
+        eligible_segment=assignment.eligible_segment,
+        exclusions=assignment.exclusions,
         attributes=experiment.attributes if experiment else None,
-        variations=MappingProxyType({name: _route(flag, value) for name, value in flag.variations.items()}),
-        states=tuple((entry.state, entry.from_) for entry in experiment.states) if experiment else (),
+        variations=MappingProxyType(routes),
+        states=states,
         fact_metrics=fact_metrics,
         all_metrics=all_metrics,
         flag=flag,
@@ -392,18 +403,20 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
 
 
 def serving(contract: Contract, value: str) -> list[str]:
-    """Return the names of the variations that serve this value, as text: `true` where a file may say `on`."""
+    """Return the variations that serve a value, given as text. For example, `true` may give the variation `on`."""
     return [name for name, serves in contract.flag.variations.items() if _is_served(value, serves)]
 
 
-def _enter(known: dict[str, Contract], key: str, contract: Contract, place: str) -> None:
-    if key in known:
+def _add_unique(index: dict[str, Contract], key: str, contract: Contract, field_path: str) -> None:
+    if key in index:
         yaml = read_yaml(contract.text, contract.file)
-        raise yaml.error(place.split("."), f"{key!r} is also the key in {known[key].file}; remove one of the files")
-    known[key] = contract
+        raise yaml.error(
+            field_path.split("."), f"{key!r} is also the key in {index[key].file}; remove one of the files"
+        )
+    index[key] = contract
 
 
-def _route(flag: Flag, value: VariationRoute | str | float) -> Route:
+def _build_route(flag: Flag, value: VariationRoute | str | float) -> Route:
     if isinstance(value, VariationRoute):
         settings = {name: str(as_text(setting)) for name, setting in value.settings.items()}
         return Route(value.model_route, value.prompt_version, value.retrieval_profile, value.models, settings)
@@ -411,74 +424,95 @@ def _route(flag: Flag, value: VariationRoute | str | float) -> Route:
 
 
 def _is_served(value: str, serves: VariationRoute | str | float) -> bool:
-    """Return whether the text is the value of a variation; a route may have more fields than ours."""
+    """Return whether a text is the value of a variation. A route in JSON may have fields that the flag file lacks."""
     if isinstance(serves, str):
         return value == serves
     try:
-        read = from_json(value.lower() if isinstance(serves, bool) else value)
+        parsed = from_json(value.lower() if isinstance(serves, bool) else value)
     except ValueError:
         return False
     if isinstance(serves, VariationRoute):
         route = {wire: getattr(serves, name) for name, wire in DIMENSIONS.items() if getattr(serves, name) is not None}
         if serves.settings:
             route["settings"] = serves.settings
-        return isinstance(read, dict) and bool(route) and all(read.get(name) == text for name, text in route.items())
-    return isinstance(read, bool) == isinstance(serves, bool) and read == serves
+        return (
+            isinstance(parsed, dict) and bool(route) and all(parsed.get(name) == text for name, text in route.items())
+        )
+    return isinstance(parsed, bool) == isinstance(serves, bool) and parsed == serves
 
 
-def _metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | Ratio, ...]:
+def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | Ratio, ...]:
     roles: dict[str | None, Role] = dict.fromkeys(experiment.guardrail_metrics, "guardrail")
     roles[experiment.primary_metric] = "primary"
-    definitions = [(name, of, roles.get(name, "other")) for name, of in experiment.metrics.items()]
-    read = {
-        name: _metric(name, of, role, flag_key) for name, of, role in definitions if isinstance(of, MetricDefinition)
+    definitions = [(name, definition, roles.get(name, "other")) for name, definition in experiment.metrics.items()]
+    metrics = {
+        name: _build_metric(name, definition, role, flag_key)
+        for name, definition, role in definitions
+        if isinstance(definition, MetricDefinition)
     }
     return tuple(
-        Ratio(name, read[of.numerator], read[of.denominator], of.goal, role, of.margin)
-        if isinstance(of, RatioDefinition)
-        else read[name]
-        for name, of, role in definitions
+        Ratio(
+            name,
+            metrics[definition.numerator],
+            metrics[definition.denominator],
+            definition.goal,
+            role,
+            definition.margin,
+        )
+        if isinstance(definition, RatioDefinition)
+        else metrics[name]
+        for name, definition, role in definitions
     )
 
 
-def _metric(name: str, of: MetricDefinition, role: Role, flag_key: str) -> Metric:
-    reads: MetricSource = "table" if of.columns else "guardrail" if of.guardrail else "outcome"
-    fields = {"outcome": of.field, "guardrail": "value", "table": of.columns.value if of.columns else None}
-    aggregate: Aggregate = "mean" if of.aggregate == "each" else of.aggregate
-    has_amounts = of.kind != "proportion" and traits(aggregate).reads_values and not traits(aggregate).is_boolean
+def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key: str) -> Metric:
+    reads: MetricSource = "table" if definition.columns else "guardrail" if definition.guardrail else "outcome"
+    fields = {
+        "outcome": definition.field,
+        "guardrail": "value",
+        "table": definition.columns.value if definition.columns else None,
+    }
+    aggregate: Aggregate = "mean" if definition.aggregate == "each" else definition.aggregate
+    has_amounts = (
+        definition.kind != "proportion" and traits(aggregate).reads_values and not traits(aggregate).is_boolean
+    )
+    measured_in = definition.measured_in or (_unit_from_field_name(fields[reads]) if has_amounts else None)
+    conditions = tuple(Condition.of(field, values) for field, values in sorted(definition.where.items()))
+    missing = definition.missing if traits(aggregate).reads_values else 0.0
+
     return Metric(
         name=name,
-        event=of.guardrail or of.event or "",
+        event=definition.guardrail or definition.event or "",
         field=fields[reads],
-        kind=of.kind,
+        kind=definition.kind,
         aggregate=aggregate,
-        per_call=of.aggregate == "each",
-        window_us=of.window,
-        goal=of.goal,
-        quantile=of.quantile,
+        per_call=definition.aggregate == "each",
+        window_us=definition.window,
+        goal=definition.goal,
+        quantile=definition.quantile,
         role=role,
         reads=reads,
-        missing=of.missing if traits(aggregate).reads_values else 0.0,
-        margin=of.margin,
-        unit=of.unit,
-        table=_table(of, flag_key),
-        where=tuple(Condition.of(field, values) for field, values in sorted(of.where.items())),
-        after_us=of.after or 0,
-        measured_in=of.measured_in or (_named_measure(fields[reads]) if has_amounts else None),
+        missing=missing,
+        margin=definition.margin,
+        unit=definition.unit,
+        table=_build_table(definition, flag_key),
+        where=conditions,
+        after_us=definition.after or 0,
+        measured_in=measured_in,
     )
 
 
-def _named_measure(field: str | None) -> str | None:
+def _unit_from_field_name(field: str | None) -> str | None:
     """Return the unit of measurement with which the name of a field ends."""
-    if field == "estimatedCost":  # of the client, whose list prices are in US dollars
+    if field == "estimatedCost":  # our client sets it, from list prices in US dollars
         return "USD"
     last_word = re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", field or "")[-1]
     return _MEASURES.get(last_word.lower())
 
 
-def _table(of: MetricDefinition, flag_key: str) -> Table | None:
-    if of.table is None or of.columns is None:
+def _build_table(definition: MetricDefinition, flag_key: str) -> Table | None:
+    if definition.table is None or definition.columns is None:
         return None
-    if of.columns.trace is not None:
-        return Table(of.table, of.columns.trace, None, traces_of=flag_key)
-    return Table(of.table, of.columns.unit or "", of.columns.time)
+    if definition.columns.trace is not None:
+        return Table(definition.table, definition.columns.trace, None, traces_of=flag_key)
+    return Table(definition.table, definition.columns.unit or "", definition.columns.time)

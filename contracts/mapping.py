@@ -21,8 +21,8 @@ from contracts.times import to_datetime, to_microseconds
 from contracts.versions import DELETED, SEQUENCE, UNREADABLE, VERSION
 from contracts.wire_forms import as_number
 
-_LONGEST_ID: Final = 256
-_LONGEST_NAME: Final = 100  # in a dead letter
+_MAX_ID_LENGTH: Final = 256
+_MAX_NAME_LENGTH: Final = 100  # in a dead letter
 
 
 class MappedEvent(NamedTuple):
@@ -47,7 +47,7 @@ class MappedEvent(NamedTuple):
     def as_lost(self) -> "LostEvent":
         time = self.fields.get("timestamp")
         hour = to_microseconds(time) // HOUR * HOUR if time else None
-        return LostEvent(self.kind, _known(self.name), _known(self.flag), hour)
+        return LostEvent(self.kind, _printable_name(self.name), _printable_name(self.flag), hour)
 
 
 class LostEvent(NamedTuple):
@@ -60,11 +60,11 @@ class LostEvent(NamedTuple):
     hour: int | None = None
     """The start of the hour of its event time, in µs."""
     is_published: bool = False
-    """Whether it only lacks a value."""
+    """Whether the event was published, and only lacks a value."""
 
 
 class Mapped(NamedTuple):
-    """What a record gives. It has neither events nor a problem if no entry matches it."""
+    """The result of mapping a record. It has neither events nor a problem if no entry matches the record."""
 
     events: list[MappedEvent]
     problem: str | None
@@ -93,13 +93,13 @@ class SourceMapping:
 
     @property
     def possible_events(self) -> tuple[LostEvent, ...]:
-        """What a record that was never read may have given."""
+        """The events that an unread record could have produced."""
         return tuple(dict.fromkeys(entry.possible_event for entry in self.entries))
 
     def apply(self, record: Fields, record_id: str, record_time: int, sequence: int = 0) -> Mapped:
-        """Map a record. Its ID, and its time in µs, are those of events that have none of their own.
+        """Map a record to events. `record_id` and `record_time` (µs) are the defaults for their ID and time.
 
-        Its time and then `sequence` order the changes of a row.
+        The changes of a row are ordered by `record_time`, and then by `sequence`.
         """
         events = []
         problem = None
@@ -121,12 +121,12 @@ class SourceMapping:
                 if entry.has_changes:
                     event.fields.update({VERSION: record_time, SEQUENCE: sequence})
                 else:
-                    event.fields["eventId"] = _identify(event, repeats)
+                    event.fields["eventId"] = _make_event_id(event, repeats)
                 events.append(event)
         return Mapped(events, problem, lost)
 
     def deletions(self, tombstone: Fields, record_time: int, sequence: int) -> list[MappedEvent]:
-        """Return what a record without a value deletes: the rows whose ID is in its key."""
+        """Return the deletions for a tombstone (a record without a value): the rows whose ID is in its key."""
         events = []
         for entry in self.entries:
             if entry.is_change(tombstone):
@@ -173,18 +173,18 @@ class CompiledEntry:
         """Return the event, and why it is incomplete. A change of a row that does not match gives a deletion."""
         fields, absences, fault = self._read(record)
         if not is_match:
-            kept: Fields = {
+            identity: Fields = {
                 name: fields[name] for name in ("event", "eventId", "unitId", "timestamp") if name in fields
             }
-            deletion = MappedEvent(self.kind, {"unitId": DELETED, **kept, DELETED: True})
-            return deletion, self._lack(["eventId"], fields, absences)
+            deletion = MappedEvent(self.kind, {"unitId": DELETED, **identity, DELETED: True})
+            return deletion, self._explain_missing_field(["eventId"], fields, absences)
 
         for absence in absences:
             self._absent[absence] += 1
         required = self._required
         if ("flagKey" in fields or "experimentKey" in fields) != ("variation" in fields):
             required += ("variation", "flagKey")
-        fault = fault or self._lack(required, fields, absences)
+        fault = fault or self._explain_missing_field(required, fields, absences)
 
         given_id = fields.setdefault("eventId", record_id)
         for name in self._nested:
@@ -211,7 +211,7 @@ class CompiledEntry:
                 fault = str(incomplete)
         return fields, absences, fault
 
-    def _lack(
+    def _explain_missing_field(
         self, required: Iterable[str], fields: Fields, absences: Sequence[tuple[MappedField, Absence]]
     ) -> str | None:
         for name in required:
@@ -222,7 +222,7 @@ class CompiledEntry:
 
 
 def mark_unreadable(event: MappedEvent) -> str | None:
-    """Mark an outcome's values that are no numbers, and describe one that has the wrong type for any use.
+    """Mark an outcome's values that are not numbers. Return a problem if a value has an unusable type.
 
     Text is no fault by itself, since conditions read it. Only a flag file tells whether a metric needs a number.
     """
@@ -243,10 +243,10 @@ def mark_unreadable(event: MappedEvent) -> str | None:
     return fault
 
 
-def _identify(event: MappedEvent, repeats: dict[object, int]) -> str:
-    """Return an ID that other entries do not affect, unless they give the same event: those are numbered.
+def _make_event_id(event: MappedEvent, repeats: dict[object, int]) -> str:
+    """Return an event ID that does not depend on other entries. Only identical events get a number, as in `7#2`.
 
-    The join tells a flag's outcomes and guardrails apart by their ID alone, so theirs includes the name.
+    The join identifies a flag's outcomes and guardrails by their ID alone, so their ID includes the event's name.
     """
     event_id = event.given_id
     flag = event.flag
@@ -258,13 +258,13 @@ def _identify(event: MappedEvent, repeats: dict[object, int]) -> str:
     repeats[key] = repeats.get(key, 0) + 1
     if repeats[key] > 1:
         event_id += f"#{repeats[key]}"
-    if len(event_id) > _LONGEST_ID:
+    if len(event_id) > _MAX_ID_LENGTH:
         return hashlib.sha256(event_id.encode(errors="replace")).hexdigest()
     return event_id
 
 
-def _known(name: object) -> str | None:
-    return name if isinstance(name, str) and name.isprintable() and len(name) <= _LONGEST_NAME else None
+def _printable_name(name: object) -> str | None:
+    return name if isinstance(name, str) and name.isprintable() and len(name) <= _MAX_NAME_LENGTH else None
 
 
 def _predicate(where: Mapping[str, object]) -> Callable[[Fields], bool]:

@@ -24,9 +24,11 @@ class Margin:
         """Return the margin that a flag file names; raises ValueError for anything else."""
         match value:
             case str() if percent := _PER_CENT.fullmatch(value.strip()):
-                amount, is_relative = float(percent[1]) / 100, True
+                amount = float(percent[1]) / 100
+                is_relative = True
             case int() | float() if not isinstance(value, bool):
-                amount, is_relative = float(value), False
+                amount = float(value)
+                is_relative = False
             case _:
                 raise ValueError(_PROBLEM)
         if not 0 < amount < math.inf:
@@ -43,7 +45,7 @@ class Margin:
 
 
 DEFAULT_MARGIN: Final = Margin(0.1, is_relative=True)
-"""Counts for guardrail metrics whose flag file names none."""
+"""The margin of a guardrail metric that has none in its flag file."""
 
 MarginField = Annotated[
     Margin,

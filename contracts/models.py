@@ -61,7 +61,8 @@ def parse_model(name: str) -> ModelName:
 
 def pins(name: str, alias: str) -> bool:
     """Return whether a name is a dated version of an alias at the same provider. Only Vertex AI writes `@`."""
-    dated, undated = parse_model(name), parse_model(alias)
+    dated = parse_model(name)
+    undated = parse_model(alias)
     is_same_provider = dated.provider == undated.provider and ("@" in name) == ("@" in alias)
     return is_same_provider and dated.model == undated.model and bool(dated.snapshot) and not undated.snapshot
 
@@ -70,8 +71,8 @@ def pins(name: str, alias: str) -> bool:
 def pattern_of(planned: str) -> str:
     """Return a regular expression for all names of a model that a flag file names.
 
-    A date in the flag file pins that version. A provider rules out other providers, but an answer need not name one:
-    most responses do not.
+    A date in the flag file pins that version. A provider in the flag file rules out other providers, but also matches
+    a name without a provider, as most responses have.
     """
     name = parse_model(planned)
 
@@ -91,7 +92,10 @@ def pattern_of(planned: str) -> str:
 
 
 def _pinned_provider(provider: str) -> str:
-    """Match the provider behind further gateways, or without its first steps: each gateway strips its own name."""
+    """Return a pattern for a provider with more gateways in front, or with leading parts missing.
+
+    Parts can be missing because each gateway strips its own name.
+    """
     pattern = "(?:[^/]+/)*"
     if re.fullmatch(r"[^/.]+\.", provider):  # a vendor on Bedrock, in any region
         pattern += _REGION

@@ -19,7 +19,7 @@ _SEED: Final = np.uint32(0x9747B28C)
 _FACTOR: Final = np.uint32(0x5BD1E995)
 _ROTATION: Final = np.uint32(24)
 _LAST_ROTATIONS: Final = (np.uint32(13), np.uint32(15))
-_MASKS: Final = np.array([0, 0xFF, 0xFFFF, 0xFFFFFF, 0xFFFFFFFF], dtype=np.uint32)  # of so many bytes
+_MASKS: Final = np.array([0, 0xFF, 0xFFFF, 0xFFFFFF, 0xFFFFFFFF], dtype=np.uint32)  # by number of bytes
 
 _FNV_OFFSET: Final = 0x811C9DC5
 _FNV_PRIME: Final = 0x01000193
@@ -37,7 +37,7 @@ def partition_of_hashes(hashes: npt.NDArray[np.uint64], partitions: int) -> npt.
 
 
 def unit_hashes(units: Sequence[str] | pa.StringArray) -> npt.NDArray[np.uint64]:
-    """Return a number for each unit, which hardly any two units share: murmur2, then the last four bytes."""
+    """Return a 64-bit hash of each unit ID: its murmur2 hash, followed by its last four bytes."""
     words, starts, lengths = _words(units)
     last = words[starts + np.maximum(lengths - 4, 0)] & _MASKS[np.minimum(lengths, 4)]
     return _murmur2(words, starts, lengths).astype(np.uint64) << np.uint64(32) | last
@@ -68,14 +68,15 @@ def partitioner_of(key: bytes, partition: int, partitions: int) -> Literal["crc3
 def _words(
     units: Sequence[str] | pa.StringArray,
 ) -> tuple[npt.NDArray[np.uint32], npt.NDArray[np.int64], npt.NDArray[np.int64]]:
-    """Return the four bytes at each place of all texts together, where each text starts, and its length."""
+    """Return the 32-bit word at each byte offset of the concatenated texts, and each text's start and length."""
     column = units if isinstance(units, pa.StringArray) else pa.array(units, pa.string())
     count = len(column)
     if count == 0:
         return np.zeros(1, np.uint32), np.zeros(0, np.int64), np.zeros(0, np.int64)
     _, offset_buffer, data = column.buffers()
     offsets = np.frombuffer(offset_buffer, dtype=np.int32)[column.offset : column.offset + count + 1].astype(np.int64)
-    first, last = int(offsets[0]), int(offsets[-1])
+    first = int(offsets[0])
+    last = int(offsets[-1])
     # A word may start at any byte. With four more bytes at the end, the last word can be read whole.
     text = (bytes(data[first:last]) if data is not None else b"") + bytes(4)
     words = np.ndarray(shape=(len(text) - 3,), dtype="<u4", buffer=text, strides=(1,))
@@ -85,20 +86,21 @@ def _words(
 def _murmur2(
     words: npt.NDArray[np.uint32], starts: npt.NDArray[np.int64], lengths: npt.NDArray[np.int64]
 ) -> npt.NDArray[np.uint32]:
-    """Hash all keys word by word, the longest first, so that those with a word left are always in front."""
+    """Hash all keys word by word. Longer keys come first, so the unfinished keys are always a prefix of the array."""
     order = np.argsort(-lengths, kind="stable")
-    starts, lengths = starts[order], lengths[order]
-    whole = lengths // 4
+    starts = starts[order]
+    lengths = lengths[order]
+    word_counts = lengths // 4
     state = _SEED ^ lengths.astype(np.uint32)
-    for word in range(int(whole.max(initial=0))):
-        running = int(np.searchsorted(-whole, -word, side="left"))
-        mixed = words[starts[:running] + 4 * word] * _FACTOR
+    for word in range(int(word_counts.max(initial=0))):
+        unfinished = int(np.searchsorted(-word_counts, -word, side="left"))
+        mixed = words[starts[:unfinished] + 4 * word] * _FACTOR
         mixed ^= mixed >> _ROTATION
-        state[:running] *= _FACTOR
-        state[:running] ^= mixed * _FACTOR
-    rest = lengths % 4
-    tail = words[starts + 4 * whole] & _MASKS[rest]
-    state = np.where(rest > 0, (state ^ tail) * _FACTOR, state)
+        state[:unfinished] *= _FACTOR
+        state[:unfinished] ^= mixed * _FACTOR
+    tail_lengths = lengths % 4
+    tail = words[starts + 4 * word_counts] & _MASKS[tail_lengths]
+    state = np.where(tail_lengths > 0, (state ^ tail) * _FACTOR, state)
     state ^= state >> _LAST_ROTATIONS[0]
     state *= _FACTOR
     state ^= state >> _LAST_ROTATIONS[1]

@@ -10,22 +10,22 @@ if TYPE_CHECKING:
 
     Floats = npt.NDArray[np.float64]
 
-_PILOT: Final = 5_000  # values that say roughly where a quantile is
-_SLACK: Final = 0.025  # by which their quantile may be off
+_PILOT_SIZE: Final = 5_000  # a pilot sample of this size locates a quantile roughly
+_PILOT_TOLERANCE: Final = 0.025  # how far the rank of the pilot's quantile may be off
 
 
 class Distribution:
-    """Weighted values. It sorts only those near the quantiles that are asked for, which saves 80% of the time."""
+    """Weighted values. Only the values near the requested quantiles are sorted, which saves 80% of the time."""
 
     def __init__(self, values: "Floats", weights: "Floats | None" = None) -> None:
         self._values = values
         self._weights = None if weights is None or weights.min() == weights.max() else weights
         self._total = len(values) if self._weights is None else float(self._weights.sum())
-        self._part: _Part | None = None
+        self._part: _SortedRange | None = None
 
     def quantiles(self, shares: "Floats") -> "Floats":
         """Return quantiles. With equal or no weights they are interpolated, as by `quantile_cont`."""
-        if self._part is None or not self._part.has(shares):
+        if self._part is None or not self._part.covers(shares):
             self._part = self._sort_near(shares)
         part = self._part
 
@@ -48,25 +48,30 @@ class Distribution:
         shares += np.where(skew * errors > 0, skew, 0)
         return self.quantiles(shares.clip(0, 1))
 
-    def _sort_near(self, shares: "Floats") -> "_Part":
-        values, weights = self._values, self._weights
-        if len(values) > 3 * _PILOT:
-            pilot = np.random.default_rng(0).integers(len(values), size=_PILOT)  # evenly spaced rows may meet a rhythm
+    def _sort_near(self, shares: "Floats") -> "_SortedRange":
+        values = self._values
+        weights = self._weights
+        if len(values) > 3 * _PILOT_SIZE:
+            # The pilot is random, because evenly spaced rows could coincide with a periodic pattern.
+            pilot = np.random.default_rng(0).integers(len(values), size=_PILOT_SIZE)
             rough = Distribution(values[pilot], None if weights is None else weights[pilot])
-            low, high = rough.quantiles(np.array([shares.min() - _SLACK, shares.max() + _SLACK]).clip(0, 1))
-            is_below, is_above = values < low, values > high
+            low, high = rough.quantiles(
+                np.array([shares.min() - _PILOT_TOLERANCE, shares.max() + _PILOT_TOLERANCE]).clip(0, 1)
+            )
+            is_below = values < low
+            is_above = values > high
             near = np.flatnonzero(~(is_below | is_above))
             part = self._sort(near, self._weight_of(is_below), self._weight_of(is_above))
-            if part.has(shares):
+            if part.covers(shares):
                 return part
         return self._sort(slice(None), 0, 0)
 
-    def _sort(self, rows: "npt.NDArray[np.intp] | slice", below: float, above: float) -> "_Part":
+    def _sort(self, rows: "npt.NDArray[np.intp] | slice", below: float, above: float) -> "_SortedRange":
         values = self._values[rows]
         if self._weights is None:
-            return _Part(np.sort(values), None, below, above, self._total)
+            return _SortedRange(np.sort(values), None, below, above, self._total)
         order = np.argsort(values)
-        return _Part(values[order], self._weights[rows][order], below, above, self._total)
+        return _SortedRange(values[order], self._weights[rows][order], below, above, self._total)
 
     def _weight_of(self, is_counted: "npt.NDArray[np.bool_]") -> float:
         weights = self._weights
@@ -74,7 +79,7 @@ class Distribution:
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _SortedRange:
     """The values of a distribution between two limits, in order."""
 
     values: "Floats"
@@ -82,10 +87,10 @@ class _Part:
     below: float
     above: float
     total: float
-    """The weights of the values on either side, and of all."""
+    """The total weight of the values below the range, above the range, and overall."""
 
-    def has(self, shares: "Floats") -> bool:
-        """Return whether these quantiles are among its values, with room for their neighbours."""
-        room = _SLACK / 10
-        is_above_start = not self.below or self.below / self.total + room < shares.min()
-        return bool(is_above_start and (not self.above or shares.max() < 1 - self.above / self.total - room))
+    def covers(self, shares: "Floats") -> bool:
+        """Return whether the range contains these quantiles and their neighbouring values."""
+        padding = _PILOT_TOLERANCE / 10
+        is_above_start = not self.below or self.below / self.total + padding < shares.min()
+        return bool(is_above_start and (not self.above or shares.max() < 1 - self.above / self.total - padding))

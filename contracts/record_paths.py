@@ -1,7 +1,7 @@
 """Finds values in other systems' records by path.
 
-A path is split at dots, but a key that contains dots is found too. A number selects an element of a list, and `*` each
-of them. Text that holds JSON is read as that. `null` and empty text are no value.
+A path is split at dots, but a key that contains dots is found too. A number selects one element of a list, and `*`
+selects every element. Text that holds JSON is parsed. `null` and empty text count as no value.
 """
 
 import re
@@ -23,9 +23,9 @@ TYPE: Final = "$type"
 """The field of an Avro record or a Protobuf message that has the name of its type."""
 
 IS_UNSET: Final = "$unset"
-"""Follows the name of a Protobuf field to ask whether its value is only the default."""
+"""Appended to the name of a Protobuf field, it asks whether the field only has its default value."""
 
-_DEEPEST: Final = 12  # levels that `list_paths` shows
+_MAX_DEPTH: Final = 12  # levels that `list_paths` shows
 _TYPES: Final = (
     (bool, "boolean"),
     (int | float | Decimal, "number"),
@@ -60,7 +60,7 @@ def finder(paths: Sequence[str]) -> Finder:
 
 
 def lists_in(path: str) -> list[str]:
-    """Return the beginnings of a path that stand for each element of a list."""
+    """Return the prefixes of a path that end with `*`: `items.*` for `items.*.price`."""
     return [path[: star.end()] for star in re.finditer(r"\.\*(?=\.|$)", path)]
 
 
@@ -79,7 +79,7 @@ def expander(lists: Sequence[str]) -> Callable[[Fields], list[Fields]]:
 
 def elements_of(value: object) -> list[Any]:
     """Return a list's elements. A single value stands for a list of one."""
-    value = _opened(value)
+    value = _parse_if_json(value)
     if value is None:
         return []
     return value if isinstance(value, list) else [value]
@@ -87,11 +87,11 @@ def elements_of(value: object) -> list[Any]:
 
 def list_paths(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[str, str]]:
     """Yield each path that has a value, with the name of its type. The first element of a list stands for all."""
-    value = _opened(value)
-    if isinstance(value, Mapping) and value and len(path) < _DEEPEST:
+    value = _parse_if_json(value)
+    if isinstance(value, Mapping) and value and len(path) < _MAX_DEPTH:
         for key, part in value.items():
             yield from list_paths(part, (*path, str(key)))
-    elif isinstance(value, list) and value and isinstance(value[0], Mapping) and len(path) < _DEEPEST:
+    elif isinstance(value, list) and value and isinstance(value[0], Mapping) and len(path) < _MAX_DEPTH:
         yield from list_paths(value[0], (*path, "*"))
     elif value is not None and value != "" and path:
         yield ".".join(path), next((name for types, name in _TYPES if isinstance(value, types)), "text")
@@ -118,7 +118,7 @@ def _path_finder(path: str) -> Finder:
 
 def _search(value: object, path: str) -> object:
     """Return the value at a path, trying each dot as a separator and as a part of a key."""
-    value = _opened(value)
+    value = _parse_if_json(value)
     if isinstance(value, list):
         index, dot, rest = path.partition(".")
         if not index.isdecimal() or int(index) >= len(value):
@@ -127,16 +127,16 @@ def _search(value: object, path: str) -> object:
     if not isinstance(value, dict | Mapping):  # dict first: that test is ten times as fast
         return None
 
-    found = value.get(path)
+    result = value.get(path)
     end = path.find(".")
-    while found is None and end >= 0:
+    while result is None and end >= 0:
         if (part := value.get(path[:end])) is not None:
-            found = _search(part, path[end + 1 :])
+            result = _search(part, path[end + 1 :])
         end = path.find(".", end + 1)
-    return found
+    return result
 
 
-def _opened(value: object) -> object:
+def _parse_if_json(value: object) -> object:
     if isinstance(value, str | bytes) and value.lstrip()[:1] in {"{", "[", b"{", b"["}:
         with suppress(ValueError, RecursionError):
             return msgspec.json.decode(value)

@@ -1,4 +1,4 @@
-"""Kafka records, and where a topic has them."""
+"""Kafka records, and the offsets of a topic."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -8,13 +8,13 @@ Header = tuple[str, bytes | None]
 Headers = Sequence[Header]
 
 LONGEST_VALUE: Final = 16 * 2**20
-"""Bytes of a value. A longer one is cut when it is read: compressed, gigabytes fit into a record of some KB."""
+"""A longer value is truncated when it is read, because a compressed record of a few KB can hold gigabytes."""
 
-_FRAMES: Final = {0: 1 + 4, 1: 1 + 16}  # bytes of schema-registry framing, by the magic byte
+_FRAME_SIZES: Final = {0: 1 + 4, 1: 1 + 16}  # bytes of schema-registry framing, by the magic byte
 
 
 class CutValue(bytes):
-    """The first bytes of a value that is too long to be read: more than `LONGEST_VALUE` of them."""
+    """The first bytes of a value that is longer than `MAX_VALUE_BYTES`."""
 
     whole: tuple[int, str]
     """Size and SHA-256 of the whole value."""
@@ -31,7 +31,7 @@ class Record(NamedTuple):
 
     offset: int
     timestamp: int
-    """ms since the epoch; -1 is none. Any 64-bit number: use `contracts.times.record_time`."""
+    """Milliseconds since the epoch; -1 for none. It may be any 64-bit number, so use `contracts.times.record_time`."""
     timestamp_type: int
     """0: the producer's clock; 1: the broker's, at the append."""
     key: bytes | None
@@ -53,5 +53,5 @@ class TopicOffsets:
 
 def unframed(value: bytes) -> bytes | None:
     """Return the payload behind a magic byte and a schema ID; None where the value begins with no magic byte."""
-    frame = _FRAMES.get(value[0]) if value else None
+    frame = _FRAME_SIZES.get(value[0]) if value else None
     return None if frame is None else value[frame:]

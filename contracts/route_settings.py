@@ -8,7 +8,7 @@ STEP_MODELS: Final = "stepModels"
 """The further models that answered steps of a request, separated by commas. They are checked like `modelRoute`."""
 
 HELPER_MODELS: Final = "helperModels"
-"""The same for helper calls, such as a router's. A route need not list them."""
+"""The models of helper calls, such as a router's, separated by commas. A route need not list them."""
 
 
 def read_settings(stored: str | None) -> Mapping[str, str]:
@@ -17,13 +17,13 @@ def read_settings(stored: str | None) -> Mapping[str, str]:
 
 
 def step_models(stored: str | None) -> list[str]:
-    return _listed(stored, STEP_MODELS)
+    return _split_setting(stored, STEP_MODELS)
 
 
 def helper_models(stored: str | None) -> list[str]:
-    return _listed(stored, HELPER_MODELS)
+    return _split_setting(stored, HELPER_MODELS)
 
 
-def _listed(stored: str | None, setting: str) -> list[str]:
+def _split_setting(stored: str | None, setting: str) -> list[str]:
     names = read_settings(stored).get(setting, "").split(",")
     return [*filter(None, map(str.strip, names))]

@@ -24,10 +24,12 @@ Schema = dict[str, Any]
 _DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _BASE: Final = "urn:evidence:schema:"
 
-_ROUTE: Final = "What really ran. Another value than a variation's is no error: the fact is marked route_drift."
+_ROUTE_DESCRIPTION: Final = (
+    "What really ran. Another value than a variation's is no error: the fact is marked route_drift."
+)
 
 
-class _Plain(GenerateJsonSchema):
+class _WithoutFieldTitles(GenerateJsonSchema):
     """Schemas without a title for each field: it would only repeat the field's name."""
 
     def field_title_should_be_set(self, schema: Any) -> bool:  # noqa: ANN401, ARG002 - the parent's signature
@@ -35,15 +37,19 @@ class _Plain(GenerateJsonSchema):
 
 
 def event_schema(kind: Kind, book: ContractBook | None = None) -> Schema:
-    """Return the schema of one kind of event, as it is on the wire; of the given contracts alone, if there are any."""
-    schema: Schema = MODELS[kind].model_json_schema(by_alias=True, schema_generator=_Plain)
+    """Return the schema of one kind of event on the wire.
+
+    With contracts, it accepts only their flags and variations.
+    """
+    schema: Schema = MODELS[kind].model_json_schema(by_alias=True, schema_generator=_WithoutFieldTitles)
     if not book:
         return {"$schema": _DIALECT, "$id": f"{_BASE}{kind}", **schema}
-    contracts, properties = sorted(book, key=lambda contract: contract.flag_key), schema["properties"]
+    contracts = sorted(book, key=lambda contract: contract.flag_key)
+    properties = schema["properties"]
     properties["flagKey"]["enum"] = [*sorted(book.flags), None]
     properties["experimentKey"]["enum"] = [*sorted(book.experiments), None]
     names = sorted({name for contract in book for name in contract.variations})
-    schema["anyOf"] = [falls for contract in contracts for falls in _falls_under(contract)]
+    schema["anyOf"] = [way for contract in contracts for way in _ways_to_name(contract)]
     if kind == "exposure":
         properties["variation"]["enum"] = names
         _name_routes(properties, book)
@@ -58,14 +64,14 @@ def event_schema(kind: Kind, book: ContractBook | None = None) -> Schema:
 
 def flag_file_schema() -> Schema:
     """Return the schema of a flag file, as a YAML 1.2 reader or an editor sees it."""
-    schema: Schema = FlagFile.model_json_schema(by_alias=True, schema_generator=_Plain)
+    schema: Schema = FlagFile.model_json_schema(by_alias=True, schema_generator=_WithoutFieldTitles)
     parts: Schema = schema["$defs"]
     parts["Flag"] |= _typed_variations(parts["Flag"])
-    parts["MetricDefinition"]["allOf"] = list(_METRIC)
+    parts["MetricDefinition"]["allOf"] = list(_METRIC_RULES)
     by_trace = {"allOf": [_has("trace", _TEXT), _without("unit", "time")]}
     by_unit = {"allOf": [_has("unit", _TEXT), _has("time", _TEXT), _without("trace")]}
     parts["TableColumns"]["oneOf"] = [by_unit, by_trace]
-    parts["MetricRule"]["oneOf"] = [_either("above", "below"), _either("below", "above")]
+    parts["MetricRule"]["oneOf"] = [_only_first_of("above", "below"), _only_first_of("below", "above")]
     for name in ("attributes", "guardrailMetrics"):
         rule = parts["Experiment"]["properties"][name]
         next((part for part in rule.get("anyOf", ()) if part.get("type") == "array"), rule)["uniqueItems"] = True
@@ -74,11 +80,11 @@ def flag_file_schema() -> Schema:
 
 def source_file_schema() -> Schema:
     """Return the schema of a source file. It does not know which fields each kind of event needs."""
-    schema: Schema = SourceFile.model_json_schema(by_alias=True, schema_generator=_Plain)
+    schema: Schema = SourceFile.model_json_schema(by_alias=True, schema_generator=_WithoutFieldTitles)
     return {"$schema": _DIALECT, "$id": f"{_BASE}source-file", **schema}
 
 
-def _falls_under(contract: Contract) -> list[Schema]:
+def _ways_to_name(contract: Contract) -> list[Schema]:
     """Return the ways in which an event names a contract: by its flag, or by its experiment, with the flag or not."""
     names = {"variation": {"enum": list(contract.variations)}}
     by_flag = {"flagKey": {"const": contract.flag_key}, "experimentKey": {"type": "null"}, **names}
@@ -92,7 +98,7 @@ def _falls_under(contract: Contract) -> list[Schema]:
 def _name_routes(properties: Schema, book: ContractBook) -> None:
     for field, wire in DIMENSIONS.items():
         routes = {getattr(route, field) for contract in book for route in contract.variations.values()}
-        properties[wire] |= {"description": _ROUTE} | _examples(routes)
+        properties[wire] |= {"description": _ROUTE_DESCRIPTION} | _examples(routes)
     units = {contract.assignment_unit for contract in book}
     properties["assignmentUnit"] |= _examples(units)
 
@@ -118,7 +124,7 @@ def _metrics(contracts: Iterable[Contract], number: Schema) -> Schema:
 
 
 def _typed_variations(flag: Schema) -> Schema:
-    """Return what ties the variations to the flag's type: all of them are routes, or values of the type."""
+    """Return the rule that the variations are either all routes, or all values of the flag's type."""
     routes, values = flag["properties"]["variations"]["oneOf"]
     kinds = {
         "json": False,
@@ -147,18 +153,18 @@ def _without(*names: str) -> Schema:
     return {"properties": {name: {"type": "null"} for name in names}}
 
 
-def _valued(has: Schema, lacks: Schema) -> Schema:
+def _requires_value(with_value: Schema, without_value: Schema) -> Schema:
     """Return the rule that a metric has a value to read, unless it only counts events."""
     return {
         "if": _has("aggregate", {"const": "happened"}),
-        "then": lacks,
-        "else": {"anyOf": [has, _has("aggregate", {"const": "count"})]},
+        "then": without_value,
+        "else": {"anyOf": [with_value, _has("aggregate", {"const": "count"})]},
     }
 
 
 _TEXT: Final = {"type": "string"}
 
-_METRIC: Final[tuple[Schema, ...]] = (
+_METRIC_RULES: Final[tuple[Schema, ...]] = (
     {
         "if": _has("guardrail", _TEXT),
         "then": _without("event", "field", "table", "columns"),
@@ -166,12 +172,14 @@ _METRIC: Final[tuple[Schema, ...]] = (
             "if": _has("table", _TEXT),
             "then": {
                 **_without("event", "field"),
-                **_valued(_has("columns", _has("value", _TEXT)), {"properties": {"columns": _without("value")}}),
+                **_requires_value(
+                    _has("columns", _has("value", _TEXT)), {"properties": {"columns": _without("value")}}
+                ),
                 "required": ["columns"],
             },
             "else": {
                 **_without("table", "columns"),
-                **_valued(_has("field", _TEXT), _without("field")),
+                **_requires_value(_has("field", _TEXT), _without("field")),
                 "allOf": [_has("event", _TEXT)],
             },
         },
@@ -189,5 +197,5 @@ _METRIC: Final[tuple[Schema, ...]] = (
 )
 
 
-def _either(one: str, other: str) -> Schema:
-    return {"required": [one], "properties": {one: {"type": "number"}, other: {"type": "null"}}}
+def _only_first_of(present: str, absent: str) -> Schema:
+    return {"required": [present], "properties": {present: {"type": "number"}, absent: {"type": "null"}}}

@@ -1,6 +1,6 @@
 """The fields of a source file, which says what another system's records mean, and the reader of such files.
 
-The descriptions are those of the JSON Schema that editors read. `contracts.mapping` applies a source file to records.
+The descriptions also appear in the JSON Schema that editors read. `contracts.mapping` applies a source file to records.
 """
 
 import json
@@ -43,10 +43,10 @@ NESTED: Final[Mapping[Kind, tuple[str, ...]]] = {
     "outcome": (ATTRIBUTE,),
     "guardrail": (ATTRIBUTE,),
 }
-"""How the names of fields begin that are one entry of a map."""
+"""The prefixes of field names that set one entry of a map, as in `attributes.plan`."""
 
 
-def _zone(name: str) -> str:
+def _validate_zone(name: str) -> str:
     try:
         ZoneInfo(name)
     except (KeyError, ValueError, OSError):
@@ -54,7 +54,7 @@ def _zone(name: str) -> str:
     return name
 
 
-def _constant(value: object) -> object:
+def _validate_constant(value: object) -> object:
     if not isinstance(value, str | int | float):
         raise ValueError("must be text, a number, true or false")  # noqa: TRY004 - pydantic reads ValueError
     return value
@@ -68,7 +68,9 @@ def _block_or_shape(value: object) -> str:
     return "[block]" if isinstance(value, dict | BaseModel) else _shape(value)
 
 
-Constant = Annotated[Any, AfterValidator(_constant), Field(json_schema_extra={"type": ["string", "number", "boolean"]})]
+Constant = Annotated[
+    Any, AfterValidator(_validate_constant), Field(json_schema_extra={"type": ["string", "number", "boolean"]})
+]
 RecordPath = Annotated[str, Field(min_length=1, max_length=1024)]
 TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
 
@@ -92,7 +94,7 @@ class Conversion(_Block):
     otherwise: Constant | None = Field(None, description="Replaces the values that `map` lacks.")
     times: float | None = Field(None, description="Multiplies a number, such as 0.01 for cents.")
     scale: int | None = Field(None, ge=0, le=100, description="Reads a decimal in Base64 with so many decimal places.")
-    zone: Annotated[str, AfterValidator(_zone)] | None = Field(
+    zone: Annotated[str, AfterValidator(_validate_zone)] | None = Field(
         None, description="For `timestamp`: the time zone of times that have none, such as `UTC`."
     )
 
@@ -136,7 +138,7 @@ class EventEntry(_Block):
 
     @property
     def lists(self) -> list[str]:
-        """The beginnings of its paths that end with `*`, the shortest first."""
+        """The prefixes of the entry's paths that end with `*`, the shortest first."""
         return sorted({prefix for path in self.paths for prefix in lists_in(path)}, key=len)
 
 
@@ -158,7 +160,7 @@ class SourceFile(_Block):
 
 
 _BLOCKS: Final[Mapping[int, type[BaseModel]]] = {1: SourceFile, 3: EventEntry, 4: Changes}
-"""By the depth of their fields."""
+"""The model that contains a field, by the length of the field's path."""
 
 
 def is_source_file(text: str) -> bool:
@@ -184,17 +186,17 @@ def read_source_file(text: str, file: str) -> tuple[SourceFile | None, list[Cont
         yaml.error(("events", index, *path), problem)
         for index, entry in enumerate(source.events)
         for path, problem in (
-            *_wrong_fields(entry),
-            *_wrong_conversions(entry),
-            *_missing_fields(entry),
-            *_wrong_rows(entry),
+            *_check_field_names(entry),
+            *_check_conversions(entry),
+            *_check_required_fields(entry),
+            *_check_lists_and_changes(entry),
         )
     ]
     return (None if errors else source), errors
 
 
 def check_sources(texts: Texts, own_topics: Iterable[str]) -> tuple[dict[str, SourceFile], list[ContractError]]:
-    """Return the valid source files by name, and all that is wrong with the others."""
+    """Return the valid source files by name, and all errors of the other files."""
     definitions = {}
     errors = []
     taken = dict.fromkeys(own_topics, "is a topic that the relay writes to; name the other system's topic")
@@ -227,7 +229,7 @@ def _errors(yaml: YamlFile, invalid: ValidationError) -> list[ContractError]:
     return errors
 
 
-def _wrong_fields(entry: EventEntry) -> Iterator[FieldProblem]:
+def _check_field_names(entry: EventEntry) -> Iterator[FieldProblem]:
     known = EVENT_FIELDS[entry.kind]
     for block, names in (("set", entry.set), ("fields", entry.fields)):
         for name in names:
@@ -242,7 +244,7 @@ def _wrong_fields(entry: EventEntry) -> Iterator[FieldProblem]:
             yield ("set", name), "cannot be a constant; move it to fields, with a path"
 
 
-def _wrong_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
+def _check_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
     for name, origin in entry.fields.items():
         if not isinstance(origin, Conversion):
             continue
@@ -256,19 +258,19 @@ def _wrong_conversions(entry: EventEntry) -> Iterator[FieldProblem]:
             yield ("fields", name, "times"), "is not for map or timestamp, whose unit is detected; remove it"
 
 
-def _missing_fields(entry: EventEntry) -> Iterator[FieldProblem]:
-    given = entry.set.keys() | entry.fields.keys()
-    names_flag = not given.isdisjoint({"flagKey", "experimentKey"})
+def _check_required_fields(entry: EventEntry) -> Iterator[FieldProblem]:
+    defined = entry.set.keys() | entry.fields.keys()
+    names_flag = not defined.isdisjoint({"flagKey", "experimentKey"})
     required = {*REQUIRED[entry.kind]}
     if names_flag:
         required.add("variation")
-    elif "variation" in given | required:
+    elif "variation" in defined | required:
         required.add("flagKey")
-    for name in sorted(required - given):
+    for name in sorted(required - defined):
         yield (), f"has no {name}; add it to fields with its path, or to set as a constant"
 
 
-def _wrong_rows(entry: EventEntry) -> Iterator[FieldProblem]:
+def _check_lists_and_changes(entry: EventEntry) -> Iterator[FieldProblem]:
     for outer, inner in pairwise(entry.lists):
         if not inner.startswith(outer):
             yield (), f"reads two lists, {outer} and {inner}; write one entry for each"

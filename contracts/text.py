@@ -3,7 +3,7 @@
 import unicodedata
 from typing import Final
 
-_HARMFUL: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
+_UNSAFE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
 """Unicode categories: control, format (among them bidirectional overrides), surrogates, private, unassigned, breaks."""
 
 
@@ -15,15 +15,16 @@ def safe(text: str) -> str:
     if text.isascii() and text.isprintable():
         return text
     return "".join(
-        each.encode("unicode_escape").decode() if unicodedata.category(each) in _HARMFUL else each for each in text
+        char.encode("unicode_escape").decode() if unicodedata.category(char) in _UNSAFE_CATEGORIES else char
+        for char in text
     )
 
 
 def safe_bytes(data: bytes | None) -> str:
-    r"""Return bytes as safe text: UTF-8 is decoded, other bytes become `\xff`; no bytes are `(none)`."""
+    """Return bytes as safe text: UTF-8 is decoded, invalid bytes are escaped, and None becomes `(none)`."""
     return "(none)" if data is None else safe(data.decode("utf-8", errors="backslashreplace"))
 
 
 def shortened(text: str, most: int) -> str:
-    """Return at most `most` characters of the text; an ellipsis replaces the last one if some are missing."""
+    """Return at most `max_length` characters of the text. A shortened text ends with an ellipsis."""
     return text if len(text) <= most else f"{text[: most - 1]}…"

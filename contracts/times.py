@@ -1,8 +1,8 @@
-"""Event times: text to microseconds since the epoch in UTC, one by one and by the column.
+"""Parses event times into microseconds since the epoch in UTC, singly or as a column, with the same results.
 
-Both ways return the same for every text. A text must have a date, a time and a zone: RFC 3339, and what serializers
-write in its place. They leave out seconds that are 0, or write a comma for the point, and the zone as `+0000`, `+00` or
-`UTC`, after a space or before its name in brackets. Fractions are truncated to microseconds. Leap seconds are refused.
+A text must have a date, a time and a zone. Besides RFC 3339, the variants of common serializers are accepted: without
+seconds, with a decimal comma, and with the zone as `+0000`, `+00` or `UTC`, after a space or before its name in
+brackets. Fractions are truncated to microseconds. Leap seconds are refused.
 """
 
 import re
@@ -15,12 +15,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-
 EARLIEST: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
 LATEST: Final = 253_402_300_799_999_999  # the last microsecond of the year 9999; Python and SQL cannot print later ones
 
 UNSET: Final = frozenset({"", "0001-01-01T00:00:00Z", "0001-01-01T00:00:00"})
-"""What services write for a time that was never set; the latter two in Go and .NET."""
+"""The texts that services write for a time that was never set. Go and .NET write the year 1."""
 
 _YEAR_2100: Final = 4_102_444_800_000_000
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -31,11 +30,11 @@ _TIME: Final = re.compile(
     r" ?(?:[Zz]|[Uu][Tt][Cc]|([+-])([01][0-9]|2[0-3])(?::?([0-5][0-9]))?)(?:\[[^\[\]]*\])?"
 )
 
-_USUAL: Final = (
+_ARROW_SAFE_TIME: Final = (
     r"^2[01][0-9]{2}-((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)[T ]"
     r"([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]{1,9})?(Z|[+-]([01][0-9]|2[0-3])(:?[0-5][0-9])?)\z"
 )
-"""Times that Arrow is sure to read, so that no other text of a column makes it fail; February 29 is not among them."""
+"""Times that Arrow is sure to parse; February 29 is left out. One invalid text would fail the whole cast."""
 
 _NANOSECONDS: Final = pa.timestamp("ns", tz="UTC")
 
@@ -49,8 +48,8 @@ def parse_time(text: str) -> int:
     days = date(int(year), int(month), int(day)).toordinal() - _EPOCH_DAY
     minutes = days * 1440 + int(hour) * 60 + int(minute)
     if sign:
-        ahead = int(zone_hour) * 60 + int(zone_minute or 0)
-        minutes -= ahead if sign == "+" else -ahead
+        offset_minutes = int(zone_hour) * 60 + int(zone_minute or 0)
+        minutes -= offset_minutes if sign == "+" else -offset_minutes
     return (minutes * 60 + int(second or 0)) * 1_000_000 + int((fraction or "")[:6].ljust(6, "0"))
 
 
@@ -60,7 +59,7 @@ def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArr
     A text that is not accepted has 0 microseconds. Raises nothing for any text.
     """
     times = np.zeros(len(texts), dtype=np.int64)
-    is_usual = pc.match_substring_regex(texts, _USUAL)
+    is_usual = pc.match_substring_regex(texts, _ARROW_SAFE_TIME)
     accepted = np.array(is_usual, dtype=np.bool_)
     usual = pc.cast(texts.filter(is_usual), _NANOSECONDS).view(pa.int64()).to_numpy()
     times[accepted] = usual // 1_000
@@ -76,9 +75,9 @@ def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArr
 
 
 def epoch_time(number: float) -> int | None:
-    """Return a time since 1970 in microseconds; it may be in seconds, or in thousandths, millionths and so on of them.
+    """Convert a Unix time in seconds, milliseconds, microseconds or nanoseconds to microseconds.
 
-    The unit is known by the size, for times from 2000 to 2100. Returns None for all others.
+    The unit is inferred from the magnitude, for times from 2000 to 2100. Other numbers give None.
     """
     for factor in (1_000_000, 1_000, 1):
         if EARLIEST <= number * factor < _YEAR_2100:
@@ -92,13 +91,13 @@ def record_time(milliseconds: int) -> int:
     """Return a Kafka record's own time in microseconds since the epoch.
 
     Producers may send any 64-bit number, such as -1 for none or microseconds in place of milliseconds. Times before
-    1970 and after 9999 become the nearest within, so that every library can store and print them.
+    1970 and after 9999 are clamped, so that every library can store and print them.
     """
     return max(0, min(milliseconds, LATEST // 1000)) * 1000
 
 
 def to_datetime(microseconds: int) -> datetime:
-    """Return the time since the epoch in UTC; times before 1970 and after 9999 become the nearest within."""
+    """Return the time as a datetime in UTC, clamped to the years 1970 to 9999."""
     return _EPOCH + timedelta(microseconds=max(0, min(microseconds, LATEST)))
 
 
@@ -108,7 +107,7 @@ def to_microseconds(time: datetime) -> int:
 
 
 def format_time(microseconds: int, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
-    """Return the time as RFC 3339 in UTC, truncated; times before 1970 and after 9999 become the nearest within."""
+    """Return the time as RFC 3339 in UTC, truncated, and clamped to the years 1970 to 9999."""
     seconds, fraction = divmod(max(0, min(microseconds, LATEST)), 1_000_000)
     if timespec == "milliseconds":
         return f"{_format_seconds(seconds)}.{fraction // 1_000:03}Z"
@@ -117,5 +116,5 @@ def format_time(microseconds: int, timespec: Literal["milliseconds", "microsecon
 
 @lru_cache(maxsize=128)
 def _format_seconds(seconds: int) -> str:
-    """Return date and time without a zone. Successive events mostly have the same, and it takes 2 µs."""
+    """Return date and time without a zone. It is cached: it takes 2 µs, and successive events share their second."""
     return (_EPOCH + timedelta(seconds=seconds)).isoformat().removesuffix("+00:00")

@@ -1,4 +1,4 @@
-"""The values by which the relay says that an outcome replaces another one, or lacks a number.
+"""The markers by which the relay says that an outcome replaces another outcome, or has an unreadable value.
 
 They travel among the outcome's own values, so the join and the lake's format do not know them. The view
 `source.current_unit_events` in `unit_metrics/query/views.sql` applies them.
@@ -7,16 +7,22 @@ They travel among the outcome's own values, so the join and the lake's format do
 from typing import Final
 
 RESERVED: Final = "evidence."
-"""All these names begin with it."""
 
 VERSION: Final = "evidence.version"
-"""A time in µs. Of a unit's outcomes with one name and ID, the latest version counts; one without it is the oldest."""
+"""A time in µs.
+
+Among a unit's outcomes with the same name and ID, the latest version counts. An outcome without a version is the
+oldest.
+"""
 
 SEQUENCE: Final = "evidence.sequence"
-"""Orders the changes of a table's row that have one time. A row's ID holds across units: deletions often name none."""
+"""Orders the changes of a row that have the same time.
+
+A row's ID applies across units, because deletions often name no unit.
+"""
 
 DELETED: Final = "evidence.deleted"
-"""This version counts as no event. It is also the unit of a deletion that names none."""
+"""Marks a version that counts as no event. It is also the unit ID of a deletion that names no unit."""
 
 UNREADABLE: Final = "evidence.unreadable."
-"""Precedes the name of a field that had a value, but no number."""
+"""Precedes the name of a field whose value was not a number."""

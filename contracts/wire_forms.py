@@ -2,10 +2,10 @@
 
 `contracts.events` says what services should send. They also write numbers as text (Python's `Decimal`, int64 in
 protobuf), leave out `false` (Go, protobuf), write `null` for what is absent (Java), and add fields of their own.
-Whatever has one plausible meaning is read as that.
+A value with only one plausible meaning is converted.
 
-Other values are refused in fields that say who was assigned what and what happened. Metrics, attributes, segments and
-the reason are ignored instead, and named as odd.
+An unreadable value refuses the event if its field says who was assigned what, or what happened. In metrics, attributes,
+segments and the reason, it is ignored instead, and reported as an *odd field*.
 """
 
 import math
@@ -23,24 +23,24 @@ from contracts.events import MODELS, Event
 from contracts.limits import NAME_LENGTH
 from contracts.times import UNSET, epoch_time, format_time
 
-Json = Any  # as JSON is read
+Json = Any  # a parsed JSON value
 Standardizer = Callable[[Json], Json]
 """Returns the value as the model reads it, None if it is absent, or the same value if its meaning is not clear."""
 
-_LONGEST_REASON: Final = 1024  # characters
-_LARGEST: Final = 10**NAME_LENGTH
-_GREATEST: Final = sys.float_info.max
+_MAX_REASON_LENGTH: Final = 1024  # characters
+_MAX_INT_AS_TEXT: Final = 10**NAME_LENGTH
+_MAX_FLOAT: Final = sys.float_info.max
 _NUMBER_TYPES: Final = (bool, int, float)
-_EXACT: Final = 2**53  # doubles skip whole numbers beyond it
+_MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _YES_OR_NO: Final = {"": None, "1": True, "0": False, **_BOOLEANS}
 
 
 class OddField(NamedTuple):
-    """A field of an accepted event that says nothing, and why."""
+    """A field of an accepted event that was ignored or defaulted, and the reason."""
 
-    name: str  # as the record has it; `attributes.plan` for a part of one
+    name: str  # as in the record; `attributes.plan` for an entry of a map
     why: str
 
 
@@ -51,40 +51,40 @@ class OddText(OddField):
 
 
 FieldReader = Callable[[Json, list[OddField]], Json]
-"""Does what a `Standardizer` does, and adds what it ignores to the odd fields."""
+"""Like a `Standardizer`, but it may ignore values, which it appends to the list of odd fields."""
 
 NO_FALLBACK: Final = OddField("fallbackUsed", "left out, read as false")
 
 
 def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
-    """Return the event in a JSON text, and its odd fields; raises ValidationError if it is none of the kind."""
+    """Return the event in a JSON text, and its odd fields; raises ValidationError for an invalid event."""
     try:
-        given = from_json(text)
+        raw = from_json(text)
     except ValueError:
-        given = None
-    if not isinstance(given, dict):
+        raw = None
+    if not isinstance(raw, dict):
         return MODELS[kind].model_validate_json(text), ()  # which raises the error that says why
-    fields, odd = standardized(kind, given)
+    fields, odd = standardized(kind, raw)
     return MODELS[kind].model_validate(fields), odd
 
 
 def standardized(kind: Kind, given: Mapping[str, Json]) -> tuple[dict[str, Json], tuple[OddField, ...]]:
-    """Return the fields of a JSON object as the model of this kind reads them, and the odd ones.
+    """Convert the fields of a JSON object to the form that the event's model reads; also return the odd fields.
 
-    A valid event stays as it is. What cannot be read and must not be ignored stays too, for the model to refuse.
+    A valid event is unchanged. An unreadable value that must not be ignored is also unchanged, so the model refuses it.
     """
     readers = FIELD_READERS[kind]
     odd: list[OddField] = []
     fields = {name: readers[name](value, odd) for name, value in given.items() if name in readers}
-    others = {name: value for name, value in given.items() if name not in readers}
+    extra_fields = {name: value for name, value in given.items() if name not in readers}
     if is_other_kind(kind, given):
-        return fields | others, tuple(odd)
+        return fields | extra_fields, tuple(odd)
 
     metrics = {}
-    for name, value in others.items():
-        meant = field_meant(kind, name, value)
-        if meant is not None and fields.get(meant) is None:
-            fields[meant] = readers[meant](value, odd)
+    for name, value in extra_fields.items():
+        canonical = field_meant(kind, name, value)
+        if canonical is not None and fields.get(canonical) is None:
+            fields[canonical] = readers[canonical](value, odd)
         elif (number := read_other(kind, name, value, odd)) is not None:
             metrics[name] = number
     if kind == "exposure" and fields.get("fallbackUsed") is None:
@@ -94,27 +94,30 @@ def standardized(kind: Kind, given: Mapping[str, Json]) -> tuple[dict[str, Json]
 
 
 def field_meant(kind: Kind, name: str, value: Json) -> str | None:
-    """Return the contract's field of which a name is another spelling. A number in an outcome is always a metric."""
+    """Return the contract's field for a name in another spelling, such as `unit_id`.
+
+    A number in an outcome is always a metric.
+    """
     if kind == "outcome" and isinstance(value, _NUMBER_TYPES):
         return None
-    return _NAMES[kind].get(_letters(name))
+    return _FIELDS_BY_NORMALISED_NAME[kind].get(_normalise_name(name))
 
 
 def read_other(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
     """Return the value of a field that is not the contract's, if it is a metric; otherwise add it to the odd fields."""
     if kind != "outcome":
-        odd.append(_odd(name, f"no field of {kind}s", as_text(value)))
+        odd.append(_make_odd_field(name, f"no field of {kind}s", as_text(value)))
         return None
     if value is None or value == "":
         return None
     number = as_number(value)
-    if isinstance(number, _NUMBER_TYPES) and abs(number) <= _GREATEST and 0 < len(name) <= NAME_LENGTH:
+    if isinstance(number, _NUMBER_TYPES) and abs(number) <= _MAX_FLOAT and 0 < len(name) <= NAME_LENGTH:
         return number
-    odd.append(_odd(name, "no number or boolean, so no metric", value))
+    odd.append(_make_odd_field(name, "no number or boolean, so no metric", value))
     return None
 
 
-def _odd(name: str, why: str, value: Json) -> OddField:
+def _make_odd_field(name: str, why: str, value: Json) -> OddField:
     if not isinstance(value, str) or not value:
         return OddField(name, why)
     field = OddText(name, why)
@@ -123,7 +126,7 @@ def _odd(name: str, why: str, value: Json) -> OddField:
 
 
 def unix_time(value: Json) -> int | None:
-    """Return the time since 1970 that a number stands for, or digits in a text, in µs; None for other values."""
+    """Return a Unix time, given as a number or as numeric text, in µs; None for other values."""
     if isinstance(value, str):
         return epoch_time(float(value)) if _NUMBER.fullmatch(value) else None
     return epoch_time(value) if type(value) in {int, float} else None
@@ -131,20 +134,24 @@ def unix_time(value: Json) -> int | None:
 
 def resembled(kind: Kind, names: AbstractSet[str]) -> set[str]:
     """Return the fields of the other kinds of event that an outcome with these names resembles."""
-    others = [other for other, required in _OTHERS.items() if kind == "outcome" and required <= names]
+    others = [other for other, required in _DISTINCTIVE_FIELDS.items() if kind == "outcome" and required <= names]
     return {name for other in others for name in FIELD_READERS[other]}
 
 
 def is_other_kind(kind: Kind, given: Mapping[str, Json]) -> bool:
     """Return whether an outcome is really another kind of event, in the wrong topic: it has no metric of its own."""
+    if kind != "outcome":
+        return False
+
     numbers = {name for name, value in given.items() if isinstance(value, _NUMBER_TYPES)}
-    return kind == "outcome" and any(
-        required <= given.keys() and numbers <= FIELD_READERS[other].keys() for other, required in _OTHERS.items()
+    return any(
+        required <= given.keys() and numbers <= FIELD_READERS[other].keys()
+        for other, required in _DISTINCTIVE_FIELDS.items()
     )
 
 
-def _letters(name: str) -> str:
-    """Return what `unitId`, `unit_id` and `UnitID` have in common."""
+def _normalise_name(name: str) -> str:
+    """Return `unitid` for `unitId`, `unit_id` and `UnitID`."""
     return name.replace("_", "").replace("-", "").lower()
 
 
@@ -158,9 +165,9 @@ def as_text(value: Json) -> Json:
             return value
         case bool():
             return str(value).lower()
-        case int() if abs(value) < _LARGEST:
+        case int() if abs(value) < _MAX_INT_AS_TEXT:
             return str(value)
-        case float() if value.is_integer() and abs(value) < _EXACT:
+        case float() if value.is_integer() and abs(value) < _MAX_EXACT_INT:
             return str(int(value))
         case float() if math.isfinite(value) and not value.is_integer():
             return repr(value)
@@ -171,7 +178,7 @@ def _optional_text(value: Json) -> Json:
     return as_text(value) if value != "" else None
 
 
-def _boolean(value: Json) -> Json:
+def _as_boolean(value: Json) -> Json:
     """Read `"true"`, `"no"`, 1 and so on."""
     if isinstance(value, str):
         text = value.strip().lower()
@@ -195,12 +202,12 @@ def as_number(value: Json) -> Json:
     return value
 
 
-def _severity(value: Json) -> Json:
+def _as_severity(value: Json) -> Json:
     """Read `SEVERE`, and `SEVERITY_SEVERE` as protobuf names it."""
     return value.strip().lower().removeprefix("severity_") if isinstance(value, str) else value
 
 
-def _time(value: Json) -> Json:
+def _as_time(value: Json) -> Json:
     if isinstance(value, str) and value in UNSET:
         return None
     time = unix_time(value)
@@ -210,83 +217,86 @@ def _time(value: Json) -> Json:
 # ── Descriptions, of which parts may be ignored ───────────────────────────────────────────────────────────────────────
 
 
-def _texts_by_name(field: str, value: Json, odd: list[OddField]) -> dict[str, str] | None:
+def _read_text_map(field: str, value: Json, odd: list[OddField]) -> dict[str, str] | None:
     if not isinstance(value, dict):
         if value not in (None, "", []):  # PHP writes an empty object as a list
             odd.append(OddField(field, "no object"))
         return None
-    kept = {}
-    for name, each in value.items():
-        text = each if isinstance(each, str) else as_text(each)
+    texts = {}
+    for name, entry in value.items():
+        text = entry if isinstance(entry, str) else as_text(entry)
         if isinstance(text, str) and 0 < len(name) <= NAME_LENGTH:
-            kept[name] = text
+            texts[name] = text
         elif text is not None:
             odd.append(OddField(f"{field}.{name}", "no text"))
-    return kept
+    return texts
 
 
-def _segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
-    texts = [as_text(each) for each in (value if isinstance(value, list) else [value]) if each not in (None, "", {})]
-    kept = tuple(text for text in texts if isinstance(text, str) and len(text) <= NAME_LENGTH)
-    if len(kept) < len(texts):
+def _read_segments(value: Json, odd: list[OddField]) -> tuple[str, ...] | None:
+    elements = value if isinstance(value, list) else [value]
+    texts = [as_text(element) for element in elements if element not in (None, "", {})]
+    names = tuple(text for text in texts if isinstance(text, str) and len(text) <= NAME_LENGTH)
+    if len(names) < len(texts):
         odd.append(OddField("segments", "not only texts of up to 256 characters"))
-    return kept if kept or isinstance(value, list) else None
+    return names if names or isinstance(value, list) else None
 
 
-def _cancelled(value: Json, odd: list[OddField]) -> bool | None:
+def _read_cancelled(value: Json, odd: list[OddField]) -> bool | None:
     """Read a boolean. Other values are ignored, as they were before the contract had this field."""
-    answer = _boolean(value)
+    answer = _as_boolean(value)
     if answer is None or isinstance(answer, bool):
         return answer
     odd.append(OddField("cancelled", "no boolean"))
     return None
 
 
-def _up_to(most: int, name: str) -> FieldReader:
-    """Return what reads a text of so many characters."""
+def _text_reader(max_length: int, name: str) -> FieldReader:
+    """Return a reader that ignores anything but a text of up to `max_length` characters."""
 
     def read(value: Json, odd: list[OddField]) -> str | None:
         text = _optional_text(value)
-        if text is None or (isinstance(text, str) and len(text) <= most):
+        if text is None or (isinstance(text, str) and len(text) <= max_length):
             return text
-        odd.append(OddField(name, f"no text of up to {most:,} characters"))
+        odd.append(OddField(name, f"no text of up to {max_length:,} characters"))
         return None
 
     return read
 
 
-def _whole(form: Standardizer) -> FieldReader:
-    """Return the reader of a field of which nothing may be ignored."""
-    return lambda value, _odd: form(value)
+def _strict_reader(convert: Standardizer) -> FieldReader:
+    """Return a reader that never ignores a value."""
+    return lambda value, _odd: convert(value)
 
 
-_OWN_READERS: Final[Mapping[str, FieldReader]] = {
-    "fallbackUsed": _whole(_boolean),
-    "failed": _whole(_boolean),
-    "confirmed": _whole(_boolean),
-    "value": _whole(as_number),
-    "severity": _whole(_severity),
-    "timestamp": _whole(_time),
-    "attributes": partial(_texts_by_name, "attributes"),
-    "settings": partial(_texts_by_name, "settings"),
-    "segments": _segments,
-    "cancelled": _cancelled,
-    "reason": _up_to(_LONGEST_REASON, "reason"),
-    "traceId": _up_to(NAME_LENGTH, "traceId"),
+_SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
+    "fallbackUsed": _strict_reader(_as_boolean),
+    "failed": _strict_reader(_as_boolean),
+    "confirmed": _strict_reader(_as_boolean),
+    "value": _strict_reader(as_number),
+    "severity": _strict_reader(_as_severity),
+    "timestamp": _strict_reader(_as_time),
+    "attributes": partial(_read_text_map, "attributes"),
+    "settings": partial(_read_text_map, "settings"),
+    "segments": _read_segments,
+    "cancelled": _read_cancelled,
+    "reason": _text_reader(_MAX_REASON_LENGTH, "reason"),
+    "traceId": _text_reader(NAME_LENGTH, "traceId"),
 }
 FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {
-        str(info.alias): _OWN_READERS.get(str(info.alias), _whole(as_text if info.is_required() else _optional_text))
+        str(info.alias): _SPECIAL_READERS.get(
+            str(info.alias), _strict_reader(as_text if info.is_required() else _optional_text)
+        )
         for info in model.model_fields.values()
     }
     for kind, model in MODELS.items()
 }
 """The contract's fields, by their names in JSON."""
-_OTHERS: Final[Mapping[Kind, frozenset[str]]] = {
+_DISTINCTIVE_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {
     "exposure": frozenset({"assignmentUnit", "modelRoute", "promptVersion", "retrievalProfile"}),
     "guardrail": frozenset({"guardrail", "value", "severity"}),
 }
 """Fields that only events of these kinds must have."""
-_NAMES: Final[Mapping[Kind, Mapping[str, str]]] = {
-    kind: {_letters(name): name for name in readers} for kind, readers in FIELD_READERS.items()
+_FIELDS_BY_NORMALISED_NAME: Final[Mapping[Kind, Mapping[str, str]]] = {
+    kind: {_normalise_name(name): name for name in readers} for kind, readers in FIELD_READERS.items()
 }

@@ -1,7 +1,7 @@
 """Reads YAML 1.2 with the line of every field, with ruamel.yaml.
 
 Keys, dates and times are text. The fields that hold a time check its zone themselves.
-Refused: duplicate keys, tags, more than one document, and aliases that a short file expands to gigabytes with.
+Refused: duplicate keys, tags, more than one document, and aliases that expand a short file to gigabytes.
 """
 
 from collections.abc import Sequence
@@ -27,14 +27,18 @@ class YamlFile:
 
     def __init__(self, file: str, content: Any) -> None:  # noqa: ANN401 - whatever YAML holds
         """Keep the content as ruamel.yaml returns it, with its marks."""
-        self.file, self.content = file, content
+        self.file = file
+        self.content = content
 
     def line(self, path: Sequence[str | int]) -> int:
         """Return the 1-based line of the field at the path, or of the nearest block around it."""
-        node, line = self.content, 0
+        node = self.content
+        line = 0
         for step in path:
             try:
-                node, line = node[step], node.lc.data[step][0]
+                child = node[step]
+                line = node.lc.data[step][0]
+                node = child
             except (AttributeError, LookupError, TypeError):
                 break
         return int(line) + 1
@@ -46,9 +50,11 @@ class YamlFile:
 
 
 def read_yaml(text: str, file: str) -> YamlFile:
-    """Read one YAML document; raises ContractError, and nothing else, for text that is not one."""
+    """Read one YAML document. For any other text, it raises ContractError and nothing else."""
     reader = YAML()
-    reader.Composer, reader.Constructor, reader.max_depth = _Composer, _Constructor, FLAG_FILE_DEPTH
+    reader.Composer = _Composer
+    reader.Constructor = _Constructor
+    reader.max_depth = FLAG_FILE_DEPTH
     try:
         content = reader.load(text)
     except MaxDepthExceededError as error:
@@ -70,19 +76,23 @@ def read_yaml(text: str, file: str) -> YamlFile:
         raise ContractError(file, 1, "file", f"is not valid YAML: {type(error).__name__}") from None
     if content is None:
         raise ContractError(file, 1, "file", "is empty; write a flag: block")
-    if _is_endless(content):
+    if _has_too_many_values(content):
         raise ContractError(file, 1, "file", f"has more than {FLAG_FILE_VALUES:,} values with its aliases; repeat less")
     return YamlFile(file, content)
 
 
-def _is_endless(content: Any) -> bool:  # noqa: ANN401 - whatever YAML holds
-    """Return whether the content has too many values with those that aliases repeat, or contains itself."""
-    found, left = 0, [content]
-    while left and found < FLAG_FILE_VALUES:
-        value = left.pop()
-        found += 1
-        left += value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    return bool(left)
+def _has_too_many_values(content: Any) -> bool:  # noqa: ANN401 - whatever YAML holds
+    """Return whether the content has too many values once its aliases are expanded, or contains itself."""
+    count = 0
+    pending = [content]
+    while pending and count < FLAG_FILE_VALUES:
+        value = pending.pop()
+        count += 1
+        if isinstance(value, dict):
+            pending += value.values()
+        elif isinstance(value, list):
+            pending += value
+    return bool(pending)
 
 
 class _Composer(Composer):

@@ -25,6 +25,6 @@ def test_the_page_has_every_threshold():
 
 def test_every_cause_that_is_raised_has_a_sentence():
     code = "".join(file.read_text() for file in (ROOT / "readout").rglob("*.py"))
-    raised = {*re.findall(r'(?:objection|_because)\(\s*"(\w+)"', code)}
+    raised = {*re.findall(r'(?:objection|_reasons_for)\(\s*"(\w+)"', code)}
     assert len(raised) > 30
     assert raised <= CAUSES.keys()
