@@ -2,7 +2,7 @@
 
 A connection reads the files that the manifests named when it was made; connect again for newer data. Workers may write
 meanwhile. When a compaction replaces files that a query reads, the query fails and never returns a wrong result: run it
-again on a new connection, as `reading` does.
+again on a new connection, as `read_with_retries` does.
 """
 # ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quoted` or `literal` escaped
 
@@ -43,7 +43,7 @@ from unit_metrics.warehouse.views import add_tables
 _T = TypeVar("_T")
 
 
-def _counts(condition: str, names: Iterable[str]) -> str:
+def _count_columns(condition: str, names: Iterable[str]) -> str:
     """Return a column for each name, with the number of rows that meet the condition; `{}` in it is the name."""
     return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
 
@@ -53,18 +53,19 @@ def _template(name: str) -> Template:
 
 
 _VIEWS: Final = _template("views.sql").substitute(
-    marked=_counts("list_contains(flags, {})", MARKS), open_units=render("query/open_units.sql")
+    marked=_count_columns("list_contains(flags, {})", MARKS), open_units=render("query/open_units.sql")
 )
 
 _ACCOUNT: Final = _template("account.sql").substitute(
-    unjoined=_counts("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
-    refused=_counts(
-        "fate = 'refused' AND reason = {}", [*(each for each in REASONS if each not in UNJOINED_REASONS), "rerouted"]
+    unjoined=_count_columns("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
+    refused=_count_columns(
+        "fate = 'refused' AND reason = {}",
+        [*(reason for reason in REASONS if reason not in UNJOINED_REASONS), "rerouted"],
     ),
 )
 
 
-def connect(  # noqa: PLR0913 - each narrows what is read
+def connect(  # noqa: PLR0913 - options that narrow what is read
     lake: str | Path,
     checkpoints: Mapping[int, int] | None = None,
     *,
@@ -75,27 +76,29 @@ def connect(  # noqa: PLR0913 - each narrows what is read
 ) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
 
-    `checkpoints` leaves out all facts that were published after these, given by partition.
+    `checkpoints` maps partitions to checkpoint numbers. Facts that were published later are left out.
 
     With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
-    have the records without a flag, from a day before its first metric window to a day after its last; give
-    `longest_window` (µs) for a longer window than the lake's contracts have. There is no `account` then, see
-    `unaccounted`. `UnknownFlag` if the lake does not know the flag. `since` (µs) leaves out its earlier days.
+    have the records without a flag, from a day before the flag's first metric window to a day after its last. Pass
+    `longest_window` (µs) for a longer window than the lake's contracts have, and `since` (µs) to leave out the flag's
+    earlier days. There is no view `account` then; use `count_unaccounted`.
 
-    Without `flag_views` there are no `metrics_…`, `units_…` and `comparison_…`, which take most of the time.
+    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views, which take most of the time to
+    create.
 
-    Nothing in it writes to the lake. `LakeError` if there is no lake at the path, `DamagedFile` if a file is not what
-    was written, `StorageUnavailable` if the lake cannot be read.
+    The connection never writes to the lake. Raises `UnknownFlag` if the lake does not know the flag, `LakeError` if
+    there is no lake at the path, `DamagedFile` if a file has changed, and `StorageUnavailable` if the lake cannot be
+    read.
     """
-    place = location_of(lake)
-    storage = open_storage(place)
+    location = location_of(lake)
+    storage = open_storage(location)
     read_lake(storage)
 
     def attempt() -> duckdb.DuckDBPyConnection:
         snapshot = take_snapshot(storage, flag, longest_window, since)
-        if flag is not None and snapshot.missing:  # otherwise only the queries fail that need such a file
+        if flag is not None and snapshot.missing:  # without a flag, only queries that need a missing file fail
             raise missing_error(storage, snapshot.missing)
-        return _connect_to(place, storage, snapshot, checkpoints, with_flag_views=flag_views)
+        return _connect_to(location, storage, snapshot, checkpoints, with_flag_views=flag_views)
 
     return again(attempt)
 
@@ -106,7 +109,7 @@ def unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
 
 
 @contextmanager
-def reading(  # noqa: PLR0913 - those of `connect`
+def reading(  # noqa: PLR0913 - the options of `connect`
     lake: str | Path,
     read: Callable[[duckdb.DuckDBPyConnection], _T],
     checkpoints: Mapping[int, int] | None = None,
@@ -118,74 +121,77 @@ def reading(  # noqa: PLR0913 - those of `connect`
 ) -> Iterator[_T]:
     """Yield the result of `read` on a connection to the lake, which is closed after the block.
 
-    Reads again if a compaction replaces files meanwhile. Raises the errors of `connect` and `explained`.
+    Reads again if a compaction replaces files meanwhile. Raises the errors of `connect` and `translate_query_error`.
     """
 
-    def once() -> tuple[duckdb.DuckDBPyConnection, _T]:
+    def attempt() -> tuple[duckdb.DuckDBPyConnection, _T]:
         connection = connect(
             lake, checkpoints, flag=flag, flag_views=flag_views, longest_window=longest_window, since=since
         )
         with _closed_on_error(connection, lake):
             return connection, read(connection)
 
-    connection, found = again(once)
+    connection, result = again(attempt)
     with closing(connection):
-        yield found
+        yield result
 
 
 def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: Selection) -> _T:
-    """Return the result of `read` on a connection that has only the selected tables. Otherwise like `reading`."""
-    place = location_of(lake)
-    storage = open_storage(place)
+    """Return the result of `read` on a connection that has only the selected tables. Retries after a compaction."""
+    location = location_of(lake)
+    storage = open_storage(location)
     read_lake(storage)
 
-    return again(lambda: _ask_tables(place, select_tables(storage, selection), selection.tables, read))
+    return again(lambda: _query_snapshot_tables(location, select_tables(storage, selection), selection.tables, read))
 
 
 def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
-    """Return the result of `read` on a connection that has all records of a unit, but few others. Like `reading`."""
-    place = location_of(lake)
-    storage = open_storage(place)
+    """Return the result of `read` on a connection that has all records of a unit, but few other records.
+
+    Retries after a compaction.
+    """
+    location = location_of(lake)
+    storage = open_storage(location)
     read_lake(storage)
 
     def attempt() -> _T:
-        connection = _connect_to(place, storage, snapshot_of_unit(storage, unit), None, with_flag_views=False)
-        with closing(connection), _closed_on_error(connection, place):
+        connection = _connect_to(location, storage, snapshot_of_unit(storage, unit), None, with_flag_views=False)
+        with closing(connection), _closed_on_error(connection, location):
             return read(connection)
 
     return again(attempt)
 
 
 def _connect_to(
-    place: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
+    location: str, storage: Storage, snapshot: Snapshot, checkpoints: Mapping[int, int] | None, *, with_flag_views: bool
 ) -> duckdb.DuckDBPyConnection:
-    connection = _open_database(place, snapshot)
-    with _closed_on_error(connection, place):
-        _create_views(connection, place, storage, snapshot, checkpoints, with_flag_views=with_flag_views)
+    connection = _open_database(location, snapshot)
+    with _closed_on_error(connection, location):
+        _create_views(connection, location, storage, snapshot, checkpoints, with_flag_views=with_flag_views)
         if with_flag_views:
-            reconnect = partial(_connect_to, place, storage, snapshot, checkpoints, with_flag_views=False)
+            reconnect = partial(_connect_to, location, storage, snapshot, checkpoints, with_flag_views=False)
             create_comparison_views(connection, snapshot.versions_by_flag, reconnect)
     return connection
 
 
-def _open_database(place: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
+def _open_database(location: str, snapshot: Snapshot) -> duckdb.DuckDBPyConnection:
     connection = open_database()
     connection.execute("SET parquet_metadata_cache = true")  # table files never change
-    if is_bucket(place):
+    if is_bucket(location):
         from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
 
-        files = BucketFiles(place, snapshot.files)
+        files = BucketFiles(location, snapshot.files)
         if snapshot.flag is not None:  # its queries read nearly all of these files
             files.fetch_small()
         connection.register_filesystem(files)
     else:
-        connection.execute("SET async_threads = 0")  # to read local files ahead in other threads only adds CPU time
+        connection.execute("SET async_threads = 0")  # reading local files ahead in other threads only adds CPU time
     return connection
 
 
 @contextmanager
 def _closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) -> Iterator[None]:
-    """Close the connection if the block raises; turn errors of DuckDB into those of `explained`."""
+    """Close the connection if the block raises, and translate DuckDB's errors to our own errors."""
     try:
         yield
     except duckdb.Error as error:
@@ -198,20 +204,22 @@ def _closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) ->
 
 def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
     connection: duckdb.DuckDBPyConnection,
-    place: str,
+    location: str,
     storage: Storage,
     snapshot: Snapshot,
     checkpoints: Mapping[int, int] | None,
     *,
     with_flag_views: bool,
 ) -> None:
-    queries = {table: _table_query(place, table, snapshot) for table in TABLES}
-    unsaid = ", ".join(f"nullif({name}, '') AS {name}" for name in DIMENSIONS)  # the files' columns cannot be null
-    queries["facts"] = f"SELECT * REPLACE ({unsaid}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    queries = {table: _table_query(location, table, snapshot) for table in TABLES}
+
+    # The files store an unreported part of a route as empty text, because their columns cannot be null.
+    route = ", ".join(f"nullif({name}, '') AS {name}" for name in DIMENSIONS)
+    queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
     views = {table: table for table in TABLES} | {"facts": "source.facts"}
 
     connection.execute("CREATE SCHEMA source")
-    open_events = _create_segments(connection, place, storage, snapshot)
+    open_events = _create_segments(connection, location, storage, snapshot)
     # DuckDB lists the files below a view each time it creates another view over it: with 3,000 files and 100 flags that
     # takes 20 s. So these views read no files until all others exist.
     for table, view in views.items():
@@ -222,14 +230,14 @@ def _create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
         _create_account(connection, storage, snapshot)
 
     metrics = [metric for contract in snapshot.contracts for metric in contract.all_metrics]
-    add_tables(connection, place, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
+    add_tables(connection, location, (metric for metric in metrics if isinstance(metric, Metric) and metric.table))
     if with_flag_views:
         _create_flag_views(connection, snapshot, queries["unit_events"] if checkpoints is None else None)
 
     for table, view in views.items():
         connection.execute(f"CREATE OR REPLACE VIEW {view} AS {queries[table]}")
 
-    # Nearly all queries of a flag need this. Within a query it takes a database of its own, and twice as long.
+    # Nearly all queries of a flag need the decided offsets. During a query, reading them takes twice as long.
     if snapshot.flag is not None and snapshot.segments:
         open_events.look_up(read_decided(connection, snapshot))
 
@@ -257,12 +265,12 @@ def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, sna
 def _create_flag_views(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot, unit_events: str | None) -> None:
     """Create the views of each flag. `unit_events` is the query that reads that table; None leaves its rows out."""
     manifests = snapshot.manifests
-    by_unit: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
+    flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
     if unit_events and any(file.table == "unit_events" for file in snapshot.files):
-        # Which events these are is worth a look only if some facts have lost theirs.
+        # Looking up the names of these events is only worthwhile if retention has deleted the events of some facts.
         has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
-        by_unit = {*connection.sql(names_alone(f"({unit_events})")).fetchall()} if has_lost else None
-    for statement in flag_views(snapshot.versions_by_flag, by_unit):
+        flagless = {*connection.sql(names_alone(f"({unit_events})")).fetchall()} if has_lost else None
+    for statement in flag_views(snapshot.versions_by_flag, flagless):
         connection.execute(statement)
 
 
@@ -278,7 +286,7 @@ def _no_rows_of(table: str) -> str:
     return no_rows([*TABLES[table], pa.field("dt", pa.date32())])
 
 
-def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
+def _table_query(location: str, table: str, snapshot: Snapshot) -> str:
     """Return the query that reads the snapshot's rows of a table."""
     missing = set(snapshot.missing)
     files = [file for file in snapshot.files if file.table == table]
@@ -286,10 +294,10 @@ def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
     if not files:
         return _no_rows_of(table)
 
-    root = glob.escape(place)
+    root = glob.escape(location)
     paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
     day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
-    if staged := {f"{place}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
+    if staged := {f"{location}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
         cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
         day = f"CASE filename {cases} ELSE {day} END"
 
@@ -303,11 +311,11 @@ def _table_query(place: str, table: str, snapshot: Snapshot) -> str:
 
 
 def _create_segments(
-    connection: duckdb.DuckDBPyConnection, place: str, storage: Storage, snapshot: Snapshot
+    connection: duckdb.DuckDBPyConnection, location: str, storage: Storage, snapshot: Snapshot
 ) -> OpenEvents:
     """Create the views over the files of open events, which are read when they are queried."""
     rows = SegmentRows(storage, snapshot)
-    open_events = OpenEvents(rows, partial(_read_decided, place, snapshot))
+    open_events = OpenEvents(rows, partial(_read_decided, location, snapshot))
     marked = open_events.marked()
     views = {
         "segments": connection.from_arrow(rows.all()),
@@ -321,17 +329,17 @@ def _create_segments(
     return open_events
 
 
-def _read_decided(place: str, snapshot: Snapshot) -> pa.Table:
-    return _ask_tables(place, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
+def _read_decided(location: str, snapshot: Snapshot) -> pa.Table:
+    return _query_snapshot_tables(location, snapshot, DECIDED_TABLES, partial(read_decided, snapshot=snapshot))
 
 
-def _ask_tables(
-    place: str, snapshot: Snapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
+def _query_snapshot_tables(
+    location: str, snapshot: Snapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
 ) -> _T:
     """Return the result of `read` on a connection of its own, which has only these tables."""
-    with closing(_open_database(place, snapshot)) as connection, _closed_on_error(connection, place):
+    with closing(_open_database(location, snapshot)) as connection, _closed_on_error(connection, location):
         for table in tables:
-            connection.execute(f"CREATE VIEW {table} AS {_table_query(place, table, snapshot)}")
+            connection.execute(f"CREATE VIEW {table} AS {_table_query(location, table, snapshot)}")
         return read(connection)
 
 

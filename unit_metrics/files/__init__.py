@@ -1,5 +1,5 @@
-"""Reads users' files as spreadsheets, databases and programs save them, and refuses what is ambiguous.
+"""Reads users' files in the forms that spreadsheets, databases and programs save, and refuses ambiguous content.
 
-`listing` finds the files, `sheets` reads CSV and Parquet tables, `ids` lists of IDs, and `text` lines. They raise
-UnreadableTable with one sentence that names the file, the problem and the fix.
+Start with `sheets`, which reads CSV, JSON and Parquet tables. `listing` finds the files, `ids` reads lists of IDs, and
+`text` reads lines. All raise UnreadableTable with one sentence that names the file, the problem and the fix.
 """

@@ -1,4 +1,4 @@
-"""IDs, times and numbers as people, spreadsheets and programs write them, in DuckDB's SQL.
+"""SQL expressions that parse IDs, times and numbers as people, spreadsheets and programs write them.
 
 A notation is an expression that reads a cell, or is NULL if the cell does not fit. All cells of a column share one
 notation, so that `13/06/2026` in one row settles what `06/07/2026` means in another.
@@ -27,7 +27,7 @@ _NULLS: Final = (
     *("nan", "nat", "<na>", "#n/a", "#nv", "#null!", "(blank)", "0000-00-00", "0000-00-00 00:00:00"),
 )
 _NULLS_OR_WORDS: Final = ("na", "n/a", "none", "nil")
-"""No value in place of an ID, a time or a number. As text, `NA` is a region, and `none` may be a variation."""
+"""These mean "no value" for an ID, a time or a number. As text, `NA` may be a region, and `none` a variation."""
 
 _SPACES: Final = " \t\u00a0\u202f\u200b\x1a"
 _GROUPING: Final = " \u00a0\u202f''\u2019"  # between thousands, besides a dot or comma; escaped for SQL
@@ -59,12 +59,12 @@ _ZONES: Final = {
 
 
 class Meaning(NamedTuple):
-    """What a column is read as."""
+    """The type that a column is read as: an ID, a time or a number."""
 
     noun: str
     example: str
     notations: Callable[[str, str], Notations]
-    """Takes a cell and its SQL type; returns no notations if the type cannot have this meaning."""
+    """Takes a cell and its SQL type; returns no notations if that SQL type cannot be converted."""
 
 
 def trimmed(column: str) -> str:
@@ -73,9 +73,9 @@ def trimmed(column: str) -> str:
 
 
 def values_and_words(cells: pa.Array, *, has_nulls: bool) -> tuple[pa.Array, pa.Array]:
-    """Return what `as_value` makes of cells, in Arrow, and the texts that it drops although they may be words.
+    """Return two arrays: the cells with null for "no value", as in `as_value`, and the nulled texts that may be words.
 
-    In a format that has nulls of its own, that is any text but an empty one.
+    In CSV, only texts such as `NA` may be words. In a format with real nulls, any non-empty text may be a word.
     """
     texts = pc.utf8_trim(cells, _SPACES)
     lower = pc.ascii_lower(texts)
@@ -85,12 +85,12 @@ def values_and_words(cells: pa.Array, *, has_nulls: bool) -> tuple[pa.Array, pa.
 
 
 def as_value(text: str) -> str:
-    """Return a trimmed cell as an ID, time or number reads it: NULL for all spellings of no value."""
+    """Return SQL for a trimmed cell, with NULL for every spelling of "no value"."""
     return f"CASE WHEN lower({text}) NOT IN ({', '.join(map(literal, _NULLS + _NULLS_OR_WORDS))}) THEN {text} END"
 
 
 def without_currency(cell: str, sign: str) -> str:
-    """Return a cell without this currency sign. Another sign stays, so that its amount is no number."""
+    """Return a cell without this currency sign. Any other sign stays, so that such an amount fails to parse."""
     pattern = rf"^(-?)\Q{sign}\E[{_SPACES}]?|[{_SPACES}]?\Q{sign}\E$"
     return rf"regexp_replace({cell}, {literal(pattern)}, '\1')"
 
@@ -107,7 +107,7 @@ def is_midnight(cell: str, time: str) -> str:
     return rf"(epoch_us({time}) % 86400000000 = 0 OR regexp_matches({cell}::VARCHAR, '[T ]00:00(:00(\.0+)?)?[ +-]'))"
 
 
-def _ids(cell: str, sql_type: str) -> Notations:
+def _id_notations(cell: str, sql_type: str) -> Notations:
     """Read 1001.0 as 1001 and Excel's ="007" as 007. An ID that was rounded, as in 1.23457E+15, does not fit."""
     if sql_type in {"FLOAT", "DOUBLE"}:
         exact_below = 2**24 if sql_type == "FLOAT" else 2**53
@@ -118,7 +118,7 @@ def _ids(cell: str, sql_type: str) -> Notations:
     return {"text": f"CASE WHEN {is_exact} THEN {text} END"}
 
 
-def _times(cell: str, sql_type: str) -> Notations:
+def _time_notations(cell: str, sql_type: str) -> Notations:
     if sql_type.startswith(("TIMESTAMP", "DATE")):
         return {"standard": f"{cell}::TIMESTAMPTZ"}
     if _is_number(sql_type):
@@ -126,16 +126,16 @@ def _times(cell: str, sql_type: str) -> Notations:
     if sql_type != "VARCHAR":
         return {}
     return {
-        "ISO 8601": f"CASE {_iso_time(cell)} END",  # a part of the next one that is much quicker to plan
+        "ISO 8601": f"CASE {_iso_time(cell)} END",  # a subset of "standard" that is much quicker to plan
         "standard": _standard_time(cell),
         "day first": f"coalesce({_local_time(cell, '%d/%m', './-')}, {_standard_time(cell)})",
         "month first": f"coalesce({_local_time(cell, '%m/%d', '/-')}, {_standard_time(cell)})",
     }
 
 
-def _ordered_times(order: DateOrder, cell: str, sql_type: str) -> Notations:
+def _ordered_time_notations(order: DateOrder, cell: str, sql_type: str) -> Notations:
     other = "month first" if order == "day-first" else "day first"
-    return {name: value for name, value in _times(cell, sql_type).items() if name != other}
+    return {name: value for name, value in _time_notations(cell, sql_type).items() if name != other}
 
 
 def _iso_time(cell: str) -> str:
@@ -185,7 +185,7 @@ def _parse(text: str, *dates: str) -> str:
     return f"try_strptime(replace({text}, '\u202f', ' '), {formats})::TIMESTAMP::TIMESTAMPTZ"
 
 
-def _numbers(cell: str, sql_type: str) -> Notations:
+def _number_notations(cell: str, sql_type: str) -> Notations:
     if sql_type == "BOOLEAN" or _is_number(sql_type):
         return {"standard": f"{cell}::DOUBLE"}
     if sql_type != "VARCHAR":
@@ -209,11 +209,11 @@ def _is_number(sql_type: str) -> bool:
     return sql_type.endswith(("INT", "INTEGER", "FLOAT", "DOUBLE")) or sql_type.startswith("DECIMAL")
 
 
-ID: Final = Meaning("an exact ID", "text, with all its digits", _ids)
-TIME: Final = Meaning("an unambiguous time", "2026-06-07T10:15:30Z", _times)
-NUMBER: Final = Meaning("a number", "1234.5", _numbers)
+ID: Final = Meaning("an exact ID", "text, with all its digits", _id_notations)
+TIME: Final = Meaning("an unambiguous time", "2026-06-07T10:15:30Z", _time_notations)
+NUMBER: Final = Meaning("a number", "1234.5", _number_notations)
 
 
 def time_in_order(order: DateOrder | None) -> Meaning:
-    """Return the meaning of times whose dates, such as `06/07/2026`, are known to begin with the day or the month."""
-    return TIME if order is None else TIME._replace(notations=partial(_ordered_times, order))
+    """Return the time type for dates such as `06/07/2026`, if it is known whether the day or the month is first."""
+    return TIME if order is None else TIME._replace(notations=partial(_ordered_time_notations, order))

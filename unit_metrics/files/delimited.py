@@ -38,12 +38,12 @@ def refuse(row: BadRow) -> None:
 
 
 def fold(name: str) -> str:
-    """Return a column name without what does not matter: capitals and surrounding spaces."""
+    """Return a column name in lower case and without surrounding spaces, for comparisons."""
     return name.strip().casefold()
 
 
 class _Layout(NamedTuple):
-    """A possible header line and separator. Greater is more likely."""
+    """A possible header line and separator. More known names, and then more regular lines, make it more likely."""
 
     known_names: int
     regular_lines: int
@@ -109,7 +109,10 @@ class Csv:
             )
 
     def _swallows_rows(self, cells: Sequence[str]) -> bool:
-        """Return whether each line of a record is a whole row, with digits in the same columns: two stray quotes."""
+        """Return whether two stray quotes have merged several rows into one record.
+
+        That is assumed if each line of the record is a whole row, and some column starts with a digit in all lines.
+        """
         rows = [line.split(self._separator) for line in self._separator.join(cells).split("\n")]
         if any(len(row) != len(cells) for row in rows):
             return False

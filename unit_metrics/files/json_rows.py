@@ -18,13 +18,13 @@ from unit_metrics.files.text import read_lines, read_pieces
 
 _SUFFIX: Final = re.compile(r".*\.(json|jsonl|ndjson)(\.gz|\.zst)?", re.IGNORECASE | re.DOTALL)
 _OBJECT_OR_ARRAY: Final = re.compile(r'\s*(\[\s*)?\{\s*"')
-_NO_LINES: Final = re.compile(r"\s*(\[|\{\s*\n)")
-_BETWEEN: Final = re.compile(r"[\s,\[\]]*")
+_NOT_JSON_LINES: Final = re.compile(r"\s*(\[|\{\s*\n)")
+_BETWEEN_ELEMENTS: Final = re.compile(r"[\s,\[\]]*")
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class JsonRow(NamedTuple):
-    """An object. In an array, `line` is the number of the element."""
+    """A JSON object from a file. In an array, `line` is the number of the element."""
 
     line: int
     fields: dict[str, Any]
@@ -36,12 +36,12 @@ def is_json(file: DataFile) -> bool:
     if _SUFFIX.fullmatch(file.name):
         return True
     is_pipe = file.bucket is None and not Path(file.name).is_file()  # which can be read only once
-    return not is_pipe and not file.is_parquet() and bool(_OBJECT_OR_ARRAY.match(_beginning(file)))
+    return not is_pipe and not file.is_parquet() and bool(_OBJECT_OR_ARRAY.match(_read_start(file)))
 
 
 def read_objects(file: DataFile, reject: Reject) -> Generator[JsonRow, None, None]:
     """Yield all objects. A bad line is rejected; an array that is broken raises UnreadableTable."""
-    if _NO_LINES.match(_beginning(file)):
+    if _NOT_JSON_LINES.match(_read_start(file)):
         yield from _read_elements(file, reject)
         return
     for number, line in enumerate(read_lines(file), 1):
@@ -64,7 +64,7 @@ def flatten(fields: Mapping[str, Any], prefix: str = "") -> dict[str, str | None
     return cells
 
 
-def _beginning(file: DataFile) -> str:
+def _read_start(file: DataFile) -> str:
     with closing(read_pieces(file)) as pieces:
         return "".join(islice(pieces, 2))
 
@@ -74,7 +74,7 @@ def _parse(text: str) -> object:
         return from_json(text)
     except ValueError:
         pass
-    try:  # it may have half a surrogate pair, as texts do that were cut
+    try:  # a truncated string may end in half a surrogate pair
         return from_json(_SURROGATE.sub("\ufffd", json.dumps(json.loads(text), ensure_ascii=False)))
     except (ValueError, RecursionError):
         return None
@@ -89,7 +89,7 @@ def _read_elements(file: DataFile, reject: Reject) -> Iterator[JsonRow]:
         while len(text) - start <= LINE_LENGTH and (piece := next(pieces, None)) is not None:
             text = text[start:] + piece
             start = 0
-        start = _BETWEEN.match(text, start).end()  # type: ignore[union-attr]  # it matches empty text
+        start = _BETWEEN_ELEMENTS.match(text, start).end()  # type: ignore[union-attr]  # it matches empty text
         if start == len(text):
             return
         try:

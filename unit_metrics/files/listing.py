@@ -21,12 +21,12 @@ _TEMPORARY: Final = re.compile(
     r"(\.|~\$).*|_[^=]*"  # hidden files, Excel's locks, Spark's _temporary and _SUCCESS; _day=1 is a partition
     r"|.*(\.(te?mp|part|partial|inprogress|crdownload)(\.[\w.-]+)?|\.(crc|bak|swp|_COPYING_)|~)"
 )
-_OTHER_LOGS: Final = {
+_UNSUPPORTED_TABLE_LOGS: Final = {
     "an Iceberg table": "metadata/*.metadata.json",
     "a Hudi table": ".hoodie/hoodie.propert*",
     "the output of Spark Structured Streaming": "_spark_metadata/*",
 }
-"""Folders in which a log says which files count, by a pattern for that log."""
+"""Table formats whose log says which files are current, each with the pattern that finds the log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,21 +55,21 @@ class DataFile:
 
 
 def find_files(path: str) -> list[DataFile]:
-    """Return the files at a path or pattern, without empty and temporary ones; of a Delta table, the current ones."""
+    """Return the files at a path or pattern, except empty files, temporary files, and replaced Delta files."""
     bucket = _open_bucket(path) if is_bucket(path) else None
     try:
         names = _match(path, bucket)
     except StorageUnavailable as error:
         raise UnreadableTable(str(error)) from None
 
-    if not names and _has(path.rstrip("/"), "_delta_log/*", bucket):
+    if not names and _contains(path.rstrip("/"), "_delta_log/*", bucket):
         return find_files(f"{path.rstrip('/')}/**/*.parquet")
     if not names and bucket is None and Path(path).is_dir():
         raise UnreadableTable(f"{path} is a directory; name its files, such as {path.rstrip('/')}/*.parquet")
 
     if names != [path]:
         names = [name for name in names if not _is_temporary(name, path)]
-        names = _committed(names, bucket)
+        names = _drop_replaced_files(names, bucket)
     if not names:
         raise UnreadableTable(f"there is no file {path}, or it is empty")
     return [DataFile(name, bucket) for name in names]
@@ -89,7 +89,7 @@ def _match(pattern: str, bucket: "BucketFiles | None") -> list[str]:
         raise UnreadableTable(f"{pattern} cannot be read: {error.strerror}") from None
 
 
-def _has(folder: str, pattern: str, bucket: "BucketFiles | None") -> bool:
+def _contains(folder: str, pattern: str, bucket: "BucketFiles | None") -> bool:
     if bucket is None:
         folder = glob.escape(folder)
     elif "*" in folder:
@@ -101,24 +101,24 @@ def _has(folder: str, pattern: str, bucket: "BucketFiles | None") -> bool:
 
 
 def _is_temporary(name: str, pattern: str) -> bool:
-    """Return whether a wildcard matched a writer's work in progress. What the pattern spells out is meant."""
+    """Return whether a wildcard matched a temporary file. Names that the pattern spells out are never temporary."""
     named = [step for step in pattern.split("/") if _TEMPORARY.fullmatch(step)]
     temporary = [step for step in name.split("/") if _TEMPORARY.fullmatch(step)]
     return len(temporary) > len(named)
 
 
-def _committed(names: Sequence[str], bucket: "BucketFiles | None") -> list[str]:
-    """Return the files that count. Table formats keep replaced files next to the current ones."""
-    places = {name: name if bucket else str(Path(name).absolute()) for name in names}
-    for folder in sorted({folder for place in places.values() for folder in _table_roots(place)}):
-        for kind, log in _OTHER_LOGS.items():
-            if _has(folder, log, bucket):
+def _drop_replaced_files(names: Sequence[str], bucket: "BucketFiles | None") -> list[str]:
+    """Return only the current files. Table formats keep replaced files in the same folders."""
+    paths = {name: name if bucket else str(Path(name).absolute()) for name in names}
+    for folder in sorted({folder for path in paths.values() for folder in _table_roots(path)}):
+        for kind, log in _UNSUPPORTED_TABLE_LOGS.items():
+            if _contains(folder, log, bucket):
                 raise UnreadableTable(f"{folder} is {kind}, with files that may not count; export it as plain Parquet")
-        if _has(folder, "_delta_log/*", bucket):
-            inside = {place for place in places.values() if place.startswith(f"{folder}/")}
+        if _contains(folder, "_delta_log/*", bucket):
+            inside = {path for path in paths.values() if path.startswith(f"{folder}/")}
             replaced = inside - _delta_files(folder, bucket, inside)
-            places = {name: place for name, place in places.items() if place not in replaced}
-    return [*places]
+            paths = {name: path for name, path in paths.items() if path not in replaced}
+    return [*paths]
 
 
 def _table_roots(name: str) -> Iterator[str]:

@@ -24,11 +24,11 @@ from unit_metrics.files.listing import DataFile
 from unit_metrics.files.text import cite, read_lines
 from unit_metrics.query.session import open_database
 
-_BATCH: Final = 20_000
-_CELLS: Final = 200_000
+_BATCH_ROWS: Final = 20_000
+_BATCH_CELLS: Final = 200_000
 _SUFFIXES: Final = ("", "_word")  # of the two columns that `values_and_words` gives
-_SAMPLE: Final = 1_000
-_FOLDER: Final = re.compile(r"/(\w+)=[^/]*(?=/)")
+_CURRENCY_SAMPLE_SIZE: Final = 1_000
+_PARTITION_FOLDER: Final = re.compile(r"/(\w+)=[^/]*(?=/)")
 
 
 class Column(NamedTuple):
@@ -36,7 +36,7 @@ class Column(NamedTuple):
 
     title: str
     cell: str
-    """Its name in the sheet's SQL."""
+    """The column's name in the sheet's SQL."""
     sql_type: str
 
     @property
@@ -51,7 +51,7 @@ class Reading(NamedTuple):
     column: Column
     meaning: Meaning
     value: str
-    """SQL; NULL where the cell is empty or does not fit."""
+    """The SQL that parses a cell. It gives NULL if the cell is empty or does not fit the notation."""
     misfits: int
 
     def complaint(self, cell: object) -> str:
@@ -75,27 +75,27 @@ class Sheet:
 
     def select(self, columns: str, clauses: str = "") -> list[tuple[Any, ...]]:
         """Return the rows of a small query."""
-        with _explained(self.name):
+        with _translate_errors(self.name):
             return [*self.connection.execute(f"SELECT {columns} FROM {self.rows} {clauses}").fetchall()]
 
     def batches(self, columns: str, clauses: str = "") -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of any size."""
-        with _explained(self.name):
-            yield from self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").to_arrow_reader(_BATCH)
+        with _translate_errors(self.name):
+            yield from self.connection.sql(f"SELECT {columns} FROM {self.rows} {clauses}").to_arrow_reader(_BATCH_ROWS)
 
     def records(self, columns: str) -> Iterator[dict[str, Any]]:
-        """Yield the same one by one, by the names of the columns."""
+        """Yield each row of a query as a dictionary."""
         for batch in self.batches(columns):
             names = batch.schema.names
             for values in zip(*(column.to_pylist() for column in batch.columns), strict=True):
                 yield dict(zip(names, values, strict=True))
 
     def interpret(self, column: Column, meaning: Meaning) -> Reading:
-        """Choose the notation that fits most cells. Raises UnreadableTable if two fit as well and disagree."""
+        """Choose the notation that fits most cells. Raises UnreadableTable if two fit equally well but disagree."""
         notations = self.notations(column, meaning)
         if not notations:
-            found = shortened(column.sql_type, MESSAGE_LENGTH)
-            raise UnreadableTable(f"{self.name} has {found} in the column {cite(column.title)}, not {meaning.noun}")
+            type_name = shortened(column.sql_type, MESSAGE_LENGTH)
+            raise UnreadableTable(f"{self.name} has {type_name} in the column {cite(column.title)}, not {meaning.noun}")
 
         standard, *others = notations
         misfits = {standard: self._count_misfits(column, notations[standard])}
@@ -113,7 +113,9 @@ class Sheet:
         """Return the ways to read a column. Numbers may have the currency sign that most of the first cells have."""
         cell = column.cell
         if meaning is NUMBER and column.sql_type == "VARCHAR":
-            first = f"(SELECT {cell} FROM {self.rows} WHERE regexp_matches({cell}, '[1-9]') LIMIT {_SAMPLE})"
+            first = (
+                f"(SELECT {cell} FROM {self.rows} WHERE regexp_matches({cell}, '[1-9]') LIMIT {_CURRENCY_SAMPLE_SIZE})"
+            )
             [(sign,)] = replace(self, rows=first).select(f"mode(regexp_extract({cell}, '{CURRENCY}'))")
             cell = without_currency(cell, sign) if sign else cell
         return meaning.notations(cell, column.sql_type)
@@ -123,7 +125,7 @@ class Sheet:
         reading = self.interpret(self.column(title), meaning)
         if reading.misfits:
             cell = reading.column.cell
-            [(file, line, text)] = self._first(cell, f"{cell} IS NOT NULL AND {reading.value} IS NULL")
+            [(file, line, text)] = self._first_match(cell, f"{cell} IS NOT NULL AND {reading.value} IS NULL")
             refuse(BadRow(file, line, reading.complaint(text)))
         return reading
 
@@ -132,18 +134,18 @@ class Sheet:
         return int(count)
 
     def _check_agreement(self, column: Column, meaning: Meaning, notations: Mapping[str, str]) -> None:
-        for file, line, text in self._first(column.cell, " <> ".join(notations.values())):
+        for file, line, text in self._first_match(column.cell, " <> ".join(notations.values())):
             problem = f"{cite(text)} in the column {cite(column.title)} may be read as {' or '.join(notations)}"
             refuse(BadRow(file, line, f"{problem}; save it as {meaning.example}"))
 
-    def _first(self, cell: str, condition: str) -> list[tuple[Any, ...]]:
+    def _first_match(self, cell: str, condition: str) -> list[tuple[Any, ...]]:
         return self.select(f"file, line, {cell}::VARCHAR", f"WHERE {condition} ORDER BY file, line LIMIT 1")
 
 
 @contextmanager
 def scratch_database() -> Iterator[duckdb.DuckDBPyConnection]:
     """Open a database for sheets, which spills to a temporary folder."""
-    with _explained("the data"), closing(open_database()) as connection:
+    with _translate_errors("the data"), closing(open_database()) as connection:
         yield connection
 
 
@@ -174,41 +176,41 @@ def read_sheets(
         if is_json(file):
             sheets += _load_json(connection, f"sheet_{number}", file, reject)
             continue
-        with closing(read_lines(file)) as lines, _explained(file.name):
+        with closing(read_lines(file)) as lines, _translate_errors(file.name):
             text = Csv(file.name, lines, titles)
             if not text.header:
                 continue
-            places = {find_column(file.name, title, text.header) for title in titles}
+            indexes = {find_column(file.name, title, text.header) for title in titles}
             if keep_others:
-                places.update(range(len(text.header)))
-            sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(places), reject))
+                indexes.update(range(len(text.header)))
+            sheets.append(_load_csv(connection, f"sheet_{number}", text, sorted(indexes), reject))
     return sheets
 
 
 def find_column(file: str, title: str, header: Sequence[str]) -> int:
     """Return the index of a column; capitals and surrounding spaces matter only if two columns differ in them."""
     exact = [index for index, name in enumerate(header) if name == title]
-    places = exact or [index for index, name in enumerate(header) if fold(name) == fold(title)]
-    if len(places) > 1:
-        raise UnreadableTable(f"{file} has {len(places)} columns named {cite(title)}; rename all but one")
-    if not places:
+    indexes = exact or [index for index, name in enumerate(header) if fold(name) == fold(title)]
+    if len(indexes) > 1:
+        raise UnreadableTable(f"{file} has {len(indexes)} columns named {cite(title)}; rename all but one")
+    if not indexes:
         names = shortened(safe(", ".join(header)), MESSAGE_LENGTH)
         raise UnreadableTable(f"{file} has no column {cite(title)}; it has: {names}")
-    return places[0]
+    return indexes[0]
 
 
 def _load_csv(
-    connection: duckdb.DuckDBPyConnection, table: str, text: Csv, places: Sequence[int], reject: Reject
+    connection: duckdb.DuckDBPyConnection, table: str, csv_file: Csv, indexes: Sequence[int], reject: Reject
 ) -> Sheet:
-    columns = [Column(text.header[place].strip(), f"c{place}", "VARCHAR") for place in places]
+    columns = [Column(csv_file.header[index].strip(), f"c{index}", "VARCHAR") for index in indexes]
     names = [column.cell + suffix for column in columns for suffix in _SUFFIXES]
-    _create_table(connection, table, text.file, names)
+    _create_table(connection, table, csv_file.file, names)
 
-    rows = text.rows(reject)
-    while batch := _next_batch(rows, len(text.header), places):
+    rows = csv_file.rows(reject)
+    while batch := _next_batch(rows, len(csv_file.header), indexes):
         connection.from_arrow(batch).insert_into(table)
 
-    return Sheet(connection, text.file, table, columns, text.may_group_with_dots)
+    return Sheet(connection, csv_file.file, table, columns, csv_file.may_group_with_dots)
 
 
 def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile, reject: Reject) -> Iterator[Sheet]:
@@ -216,7 +218,7 @@ def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile
     _create_table(connection, table, file.name, [])
     columns: dict[str, Column] = {}
     rows = ((row.line, flatten(row.fields)) for row in read_objects(file, reject))
-    while batch := [*islice(rows, _BATCH // 10)]:
+    while batch := [*islice(rows, _BATCH_ROWS // 10)]:
         titles = {title: None for _, cells in batch for title in cells}
         if len(columns.keys() | titles) > TABLE_COLUMNS:
             raise UnreadableTable(f"{file.name} has over {TABLE_COLUMNS:,} different fields; export fewer")
@@ -228,7 +230,7 @@ def _load_json(connection: duckdb.DuckDBPyConnection, table: str, file: DataFile
 
         arrays = {"line": pa.array([line for line, _ in batch], pa.int64())}
         for title, column in columns.items():
-            arrays |= _stored(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
+            arrays |= _to_arrays(column.cell, [cells.get(title) for _, cells in batch], has_nulls=True)
         connection.from_arrow(pa.table(arrays)).insert_into(table)
     if columns:
         yield Sheet(connection, file.name, table, [*columns.values()])
@@ -240,20 +242,20 @@ def _create_table(connection: duckdb.DuckDBPyConnection, table: str, file: str, 
     connection.execute(f"CREATE OR REPLACE TABLE {table} ({', '.join(columns)})")
 
 
-def _stored(cell: str, texts: Sequence[str | None], *, has_nulls: bool) -> dict[str, pa.Array]:
+def _to_arrays(cell: str, texts: Sequence[str | None], *, has_nulls: bool) -> dict[str, pa.Array]:
     arrays = values_and_words(pa.array(texts, pa.string()), has_nulls=has_nulls)
     return {cell + suffix: array for suffix, array in zip(_SUFFIXES, arrays, strict=True)}
 
 
-def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, places: Sequence[int]) -> pa.Table:
+def _next_batch(rows: Iterator[tuple[int, list[str]]], width: int, indexes: Sequence[int]) -> pa.Table:
     lines = []
     cells = []  # flat: a list per row would keep the garbage collector busy
-    for line, row in islice(rows, _CELLS // width):
+    for line, row in islice(rows, _BATCH_CELLS // width):
         lines.append(line)
         cells += row[:width]
     arrays = {"line": pa.array(lines, pa.int64())}
-    for place in places:
-        arrays |= _stored(f"c{place}", cells[place::width], has_nulls=False)
+    for index in indexes:
+        arrays |= _to_arrays(f"c{index}", cells[index::width], has_nulls=False)
     return pa.table(arrays)
 
 
@@ -261,29 +263,30 @@ def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFil
     """Yield a sheet for each schema, so that no type is coerced and a missing column is not read as empty."""
     if not files:
         return
-    with _explained("a Parquet file"):
+    with _translate_errors("a Parquet file"):
         groups = connection.sql(f"""
             SELECT list(file_name ORDER BY file_name) AS names FROM (
                 SELECT file_name, list_sort(list((name, type, converted_type, logical_type, scale))) AS fields
-                FROM parquet_schema({_listed([file.name for file in files])}) GROUP BY file_name
+                FROM parquet_schema({_file_list_sql([file.name for file in files])}) GROUP BY file_name
             ) GROUP BY fields ORDER BY names""").fetchall()
 
     for (names,) in groups:
-        with _explained(names[0]):
-            source = f"read_parquet({_listed(names)}, filename = 'evidence file', hive_partitioning = false)"
+        with _translate_errors(names[0]):
+            source = f"read_parquet({_file_list_sql(names)}, filename = 'evidence file', hive_partitioning = false)"
             relation = connection.sql(f'SELECT * EXCLUDE ("evidence file") FROM {source}')
 
         stored = zip(relation.columns, relation.types, strict=True)
-        found = {title: _parquet_cell(f"stored.{quoted(title)}", str(sql_type)) for title, sql_type in stored}
-        for key in _FOLDER.findall(f"/{names[0]}"):  # a folder such as day=2026-06-07 adds a column, but replaces none
-            if fold(key) not in map(fold, found):
+        by_title = {title: _parquet_cell(f"stored.{quoted(title)}", str(sql_type)) for title, sql_type in stored}
+        # A folder such as day=2026-06-07 adds a column, unless the file already has that column.
+        for key in _PARTITION_FOLDER.findall(f"/{names[0]}"):
+            if fold(key) not in map(fold, by_title):
                 folder = f"""url_decode(regexp_extract('/' || "evidence file", '.*/{key}=([^/]*)/', 1))"""
-                found[key] = trimmed(f"nullif({folder}, '__HIVE_DEFAULT_PARTITION__')"), "VARCHAR"
+                by_title[key] = trimmed(f"nullif({folder}, '__HIVE_DEFAULT_PARTITION__')"), "VARCHAR"
 
         columns = []
         cells = ['"evidence file" AS file', "file_row_number + 1 AS line"]
-        for place, (title, (cell, sql_type)) in enumerate(found.items()):
-            column = Column(title, f"c{place}", sql_type)
+        for index, (title, (cell, sql_type)) in enumerate(by_title.items()):
+            column = Column(title, f"c{index}", sql_type)
             columns.append(column)
             if sql_type == "VARCHAR":
                 cells += [f"{cell} AS {column.cell}_word", f"{as_value(cell)} AS {column.cell}"]
@@ -291,7 +294,7 @@ def _open_parquet(connection: duckdb.DuckDBPyConnection, files: Sequence[DataFil
                 cells.append(f"{cell} AS {column.cell}")
 
         sheet = Sheet(connection, names[0], f"(SELECT {', '.join(cells)} FROM {source} AS stored)", columns)
-        if sheet.select("line", "LIMIT 1"):  # writers give files without rows any schema
+        if sheet.select("line", "LIMIT 1"):  # an empty file may have an arbitrary schema
             yield sheet
 
 
@@ -308,14 +311,14 @@ def _parquet_cell(column: str, sql_type: str) -> tuple[str, str]:
             return column, sql_type
 
 
-def _listed(names: Sequence[str]) -> str:
+def _file_list_sql(names: Sequence[str]) -> str:
     """Return file names as a list in SQL, escaped so that none is a pattern."""
     escaped = (name if "://" in name else glob.escape(name) for name in names)
     return f"[{', '.join(map(literal, escaped))}]"
 
 
 @contextmanager
-def _explained(file: str) -> Iterator[None]:
+def _translate_errors(file: str) -> Iterator[None]:
     try:
         yield
     except (duckdb.Error, OSError) as error:

@@ -13,10 +13,10 @@ from contracts.limits import LINE_LENGTH, QUOTED_LENGTH
 from contracts.text import shortened
 from unit_metrics.files.listing import DataFile
 
-_BUFFER: Final = 1 << 22  # each read from a bucket is a request
+_BUFFER_BYTES: Final = 1 << 22  # each read from a bucket is a request
 _COMPRESSIONS: Final = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd"}
 _WORKBOOKS: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
-_OR_CP1252: Final = "evidence-cp1252"
+_CP1252_FALLBACK: Final = "evidence-cp1252"
 
 
 def read_lines(file: DataFile) -> Generator[str, None, None]:
@@ -49,10 +49,10 @@ def cite(value: object) -> str:
 
 
 def _decode(name: str, stream: Any) -> io.TextIOWrapper:  # noqa: ANN401 - a file of Python, fsspec or Arrow
-    data = io.BufferedReader(stream, _BUFFER)
+    data = io.BufferedReader(stream, _BUFFER_BYTES)
     for magic, compression in _COMPRESSIONS.items():
         if data.peek().startswith(magic):
-            data = io.BufferedReader(pa.CompressedInputStream(data, compression), _BUFFER)
+            data = io.BufferedReader(pa.CompressedInputStream(data, compression), _BUFFER_BYTES)
 
     head = data.peek()[:4]
     if head in _WORKBOOKS:
@@ -63,7 +63,7 @@ def _decode(name: str, stream: Any) -> io.TextIOWrapper:  # noqa: ANN401 - a fil
         return io.TextIOWrapper(data, "utf-16-le")
     if head.startswith(codecs.BOM_UTF16_BE) or head[::2] == b"\0\0":
         return io.TextIOWrapper(data, "utf-16-be")
-    return io.TextIOWrapper(data, "utf-8", _OR_CP1252)
+    return io.TextIOWrapper(data, "utf-8", _CP1252_FALLBACK)
 
 
 def _read_as_cp1252(error: UnicodeError) -> tuple[str, int]:
@@ -73,4 +73,4 @@ def _read_as_cp1252(error: UnicodeError) -> tuple[str, int]:
     return error.object[error.start : error.end].decode("cp1252", "replace"), error.end
 
 
-codecs.register_error(_OR_CP1252, _read_as_cp1252)
+codecs.register_error(_CP1252_FALLBACK, _read_as_cp1252)

@@ -1,1 +1,4 @@
-"""The DuckDB views of the lake; `unit_metrics.views` connects to them."""
+"""The DuckDB views of the lake, which `unit_metrics.views` creates for each connection.
+
+Start with `views.sql`. `flag_views` adds the views of each flag, and `metrics.sql` selects the rows of a metric.
+"""

@@ -38,7 +38,7 @@ WHERE fates."offset" >= logs.first_offset AND fates."offset" < logs.next_offset;
 -- A row is a topic and partition of a generation: how many of its offsets have each fate, and how many have none.
 CREATE VIEW account AS
 WITH removed AS (
-    -- These may be most of all offsets, so they are not listed one by one.
+    -- Most offsets may have been removed, so they are counted by range instead of being listed.
     SELECT generation, topic, partition, sum(next_offset - first_offset)::BIGINT AS offsets FROM source.removed GROUP BY ALL
 ),
 lost AS (

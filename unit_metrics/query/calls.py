@@ -63,15 +63,19 @@ def read_calls(connection: duckdb.DuckDBPyConnection, contract: Contract) -> duc
 
 
 def _value_columns(values: Iterable[_Value], of_metrics: Collection[_Value]) -> dict[_Value, str]:
-    """Name a column after its field. If several outcomes have the field, that is the one which a metric reads."""
+    """Name each column after its field.
+
+    If several outcomes have the field, the outcome that a metric reads gets the plain name, and the rest get
+    `event.field`.
+    """
     by_field = defaultdict[str, list[_Value]](list)
     for event, field in values:
         by_field[field].append((event, field))
 
     names: dict[_Value, str] = {}
-    for field, alike in by_field.items():
-        preferred = [value for value in alike if value in of_metrics] or alike
-        for value in alike:
+    for field, with_field in by_field.items():
+        preferred = [value for value in with_field if value in of_metrics] or with_field
+        for value in with_field:
             name = field if preferred == [value] else ".".join(value)
             while name in names.values():  # a field may contain a dot
                 name += "_"

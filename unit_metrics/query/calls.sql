@@ -1,4 +1,4 @@
--- Lists and texts make sorts and joins slow, so these work on row numbers and times.
+-- Lists and texts make sorts and joins slow, so these queries work on row numbers and times.
 {% for kind, columns in (
     ("exposure", "attributes, model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, trace_id, settings, contract_version"),
     ("outcome", 'event, "values"'),
@@ -24,7 +24,7 @@ DELETE FROM flag_{{ kind }}s WHERE rowid IN (
 -- A row is a time from which a unit's outcomes belong to a call, the `rowid` of its exposure.
 CREATE OR REPLACE TEMP TABLE call_starts AS
 WITH starts AS (
-    -- Of simultaneous calls, it is always the same one.
+    -- Among simultaneous calls, `copy` makes the choice deterministic.
     SELECT unit_id, variation, event_time AS called_at, arg_max(rowid, copy) AS call FROM flag_exposures GROUP BY ALL
 ),
 firsts AS (
@@ -46,7 +46,7 @@ SELECT without_flag.*, call_starts.variation
 FROM without_flag
 ASOF JOIN call_starts ON call_starts.unit_id = without_flag.unit_id AND call_starts.since <= without_flag.event_time;
 
--- A row is the `rowid` of an outcome, with that of its call.
+-- A row is the `rowid` of an outcome, with the `rowid` of its call.
 CREATE OR REPLACE TEMP TABLE call_of_outcome AS
 WITH named AS (
     -- A row is an outcome that has the ID of a call. The client appends `.call` to that ID, and the relay the name.

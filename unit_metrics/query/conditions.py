@@ -1,4 +1,4 @@
-"""The `where` of metrics in SQL. `sinks.formats.arrays.meet` is the same in Arrow."""
+"""Translates the `where` of metrics to SQL. `sinks.formats.arrays` has the equivalent for Arrow."""
 
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -7,10 +7,10 @@ from contracts.conditions import BOOLEAN_WORDS, OF_GUARDRAILS, Condition
 from contracts.flags import Metric
 from sinks.sql_text import literal, quoted
 
-_EXACT: Final = 2**53  # doubles skip whole numbers beyond it
+_MAX_EXACT_INT: Final = 2**53  # doubles skip whole numbers beyond it
 
 Lookup = Callable[[str, str], str]
-"""Returns the entry of a column with a name, both given as SQL."""
+"""Takes a column and a key as SQL, and returns the SQL that looks the key up."""
 
 
 def in_map(column: str, name: str) -> str:
@@ -35,7 +35,7 @@ def meets(metric: Metric, lookup: Lookup = in_map) -> str:
         if condition.quoted_numbers:
             is_text += f" OR {number} = {_as_number(text)}"
         is_listed = f"if({is_text}, {_is_text_listed(text, condition)}, {_is_number_listed(number, condition)})"
-        tests.append(_decide(is_listed, condition))
+        tests.append(_apply_null_and_not(is_listed, condition))
     return " AND ".join(tests) or "true"
 
 
@@ -44,11 +44,11 @@ def is_among(cell: str, condition: Condition) -> str:
     text = f"{cell}::VARCHAR"
     is_listed = _is_text_listed(text, condition)
     if condition.quoted_numbers:
-        is_listed += f" OR (typeof({cell}) <> 'VARCHAR' AND {_spells(text, condition.quoted_numbers)})"
-    return _decide(f"({is_listed})", condition)
+        is_listed += f" OR (typeof({cell}) <> 'VARCHAR' AND {_equals_any_number(text, condition.quoted_numbers)})"
+    return _apply_null_and_not(f"({is_listed})", condition)
 
 
-def _decide(is_listed: str, condition: Condition) -> str:
+def _apply_null_and_not(is_listed: str, condition: Condition) -> str:
     """Apply `null` and `not`, given a test that is NULL without a value."""
     if condition.needs_field:
         return is_listed
@@ -58,7 +58,7 @@ def _decide(is_listed: str, condition: Condition) -> str:
 def _is_text_listed(text: str, condition: Condition) -> str:
     is_listed = f"nullif({text}, '') IN ({', '.join(map(literal, condition.texts or ['']))})"
     if condition.numbers:
-        is_listed += f" OR {_spells(text, condition.numbers)}"
+        is_listed += f" OR {_equals_any_number(text, condition.numbers)}"
     return is_listed
 
 
@@ -67,11 +67,11 @@ def _is_number_listed(number: str, condition: Condition) -> str:
     return f"{number} IN ({', '.join(listed)})" if listed else "false"
 
 
-def _spells(text: str, numbers: Iterable[float]) -> str:
+def _equals_any_number(text: str, numbers: Iterable[float]) -> str:
     """Return whether a text is one of these numbers."""
     tests = []
     for number in numbers:
-        if isinstance(number, int) and abs(number) >= _EXACT:
+        if isinstance(number, int) and abs(number) >= _MAX_EXACT_INT:
             tests.append(f"{text} = '{number}'")
         else:
             tests.append(f"{_as_number(text)} = '{number!r}'::DOUBLE")

@@ -1,4 +1,4 @@
-"""When two events without a flag are the same one. They bypass the join, so readers remove their duplicates."""
+"""Identifies duplicates among events without a flag. These events bypass the join, so readers deduplicate them."""
 
 from typing import Final
 
@@ -11,7 +11,7 @@ UNIT_EVENT_KEY: Final = """
         ELSE hash(kind, event, guardrail, event_id)
     END
 """
-"""SQL. Of the events of a unit with the same key, only the one that arrived first counts."""
+"""The duplicate key in SQL. Among a unit's events with the same key, only the first to arrive counts."""
 
 _IS_DUPLICATE: Final = f"""
     SELECT row_number() OVER (PARTITION BY unit_id, {UNIT_EVENT_KEY} ORDER BY record_time, "offset") > 1

@@ -17,36 +17,39 @@ from sinks.storage.file_cache import cache_of
 
 _LAKE_FILE: Final = re.compile(r"(tables/\w+/dt=[\d-]+|staging/\w+|segments/\w+)/[\w.-]+\.(parquet|arrow)")
 
-_RAISED: Final = re.compile(r"^(?:\w+\.)*(\w+): (.*)$", re.MULTILINE)
+_EXCEPTION_LINE: Final = re.compile(r"^(?:\w+\.)*(\w+): (.*)$", re.MULTILINE)
 """The line of a traceback with the class of an exception, and its message."""
 
 
 def explained(lake: str | Path, error: duckdb.Error) -> EvidenceError:
     """Return the error as one line: `FilesReplaced`, `DamagedFile`, `StorageUnavailable`, or DuckDB's own message."""
-    place, text = location_of(lake), " ".join(str(error).replace("^", "").split())
-    if "Traceback (most recent call last)" in text and (raised := _RAISED.findall(str(error))):  # reading for DuckDB
-        kind, text = raised[-1]
-        for own in (StorageUnavailable, DamagedFile, FilesReplaced):
-            if kind == own.__name__:
-                return own(text)
+    location = location_of(lake)
+    text = " ".join(str(error).replace("^", "").split())
 
-    named = _LAKE_FILE.search(text)
-    if named and ("No such file" in text or "No files found" in text):
-        return missing_error(open_storage(place), [named[0]])
+    # If our own code failed while it was reading for DuckDB, the error contains its traceback.
+    if "Traceback (most recent call last)" in text and (raised := _EXCEPTION_LINE.findall(str(error))):
+        kind, text = raised[-1]
+        for error_type in (StorageUnavailable, DamagedFile, FilesReplaced):
+            if kind == error_type.__name__:
+                return error_type(text)
+
+    file_match = _LAKE_FILE.search(text)
+    if file_match and ("No such file" in text or "No files found" in text):
+        return missing_error(open_storage(location), [file_match[0]])
     if "No such file" in text or MARKER in text:
         return FilesReplaced(f"{text}; table files were merged while the query ran, run it again")
-    if (named and isinstance(error, duckdb.InvalidInputException)) or "TProtocolException" in text:
-        return _undecodable(place, named[0] if named else None, text.partition(" LINE 1:")[0])
+    if (file_match and isinstance(error, duckdb.InvalidInputException)) or "TProtocolException" in text:
+        return _diagnose_decode_error(location, file_match[0] if file_match else None, text.partition(" LINE 1:")[0])
     return lack_of_space(error) or EvidenceError(text)
 
 
-def _undecodable(place: str, name: str | None, message: str) -> EvidenceError:
+def _diagnose_decode_error(location: str, name: str | None, message: str) -> EvidenceError:
     """Return `DamagedFile` only for a file that fails its checksum. DuckDB does not always name the file."""
-    storage = open_storage(place)
+    storage = open_storage(location)
     files = [file for manifest in newest_manifests(storage) for file in table_files(storage, manifest)]
-    if is_bucket(place):
-        cache_of(place).forget_pieces()  # so that a restored file is downloaded again
-    if name or is_bucket(place):  # a whole bucket is too much to download
+    if is_bucket(location):
+        cache_of(location).forget_pieces()  # so that a restored file is downloaded again
+    if name or is_bucket(location):  # a whole bucket is too much to download
         files = [file for file in files if file.name == name]
 
     for file in files:
@@ -54,5 +57,5 @@ def _undecodable(place: str, name: str | None, message: str) -> EvidenceError:
             with suppress(FileNotFoundError):
                 storage.source(file)
         except DamagedFile:
-            return DamagedFile(f"{place}/{file.name} is damaged; {WAY_OUT}")
+            return DamagedFile(f"{location}/{file.name} is damaged; {WAY_OUT}")
     return EvidenceError(f"{message}; try again, or check all files: evidence verify --lake-only")

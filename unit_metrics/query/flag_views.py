@@ -1,7 +1,7 @@
-"""The views that each flag has of its own: `metrics_<flag key>`, its facts, and `units_<flag key>`, its A/B test.
+"""The views of each flag: `metrics_<flag key>` has its facts, and `units_<flag key>` the units of its A/B test.
 
-A name depends on the flag key alone, so that a new flag never changes the view of another. It contains the key itself
-if that is in lower case: DuckDB ignores case, flag keys do not.
+A view's name depends only on its flag key, so a new flag never renames another flag's view. DuckDB ignores case, but
+flag keys do not, so only a key in lower case is used unchanged.
 """
 
 # ruff: noqa: S608 - SQL is composed of names and texts that `quoted` or `literal` escaped
@@ -18,11 +18,11 @@ from sinks.sql_text import literal, quoted
 from unit_metrics.query.metrics import EventName
 from unit_metrics.query.unit_views import units_query
 
-_TAKEN: Final = frozenset(
+_RESERVED_COLUMNS: Final = frozenset(
     {*FACTS.names, "dt", "epoch"}
     | {"known_until", "answered", "fallback", "failed", "route_drift", "crossover", "variation_mismatch"}  # of units
 )
-"""Other columns of the views: no metric has their name."""
+"""The other columns of the views. A metric with such a name gets a prefix."""
 
 _SUFFIX: Final = re.compile(r"_x[0-9a-f]{8}$")
 
@@ -33,23 +33,26 @@ def view_name(kind: str, flag_key: str) -> str:
     A key with capital letters gets a suffix, `units_Checkout_x99e71f48`, since DuckDB takes `Checkout` for `checkout`.
     So does a key that ends like such a suffix.
     """
-    plain = flag_key == _folded(flag_key) and not _SUFFIX.search(flag_key)
-    return f"{kind}_{flag_key if plain else _suffixed(flag_key)}"
+    plain = flag_key == _fold_case(flag_key) and not _SUFFIX.search(flag_key)
+    return f"{kind}_{flag_key if plain else _add_hash_suffix(flag_key)}"
 
 
 def flag_views(flags: Mapping[str, Sequence[Contract]], by_unit: Collection[EventName] | None) -> Iterator[str]:
     """Yield the statements that create the views of each flag, given all versions of its contract, the newest last.
 
-    A metric is defined by the newest version that has it. `by_unit` are kind and name of the events that may name their
-    unit alone; None if any may.
+    A metric is defined by the newest version that has it. `flagless_events` are the events that may name no flag; None
+    if any event may.
     """
     for flag_key, versions in sorted(flags.items()):
-        carried = {metric.name: metric for each in versions for metric in each.fact_metrics}
+        in_facts = {metric.name: metric for contract in versions for metric in contract.fact_metrics}
         measured = {
-            metric.name: metric for each in versions for metric in each.all_metrics if isinstance(metric, Metric)
+            metric.name: metric
+            for contract in versions
+            for metric in contract.all_metrics
+            if isinstance(metric, Metric)
         }
         columns = metric_columns(measured)
-        values = "".join(f", metrics[{literal(name)}] AS {quoted(columns[name])}" for name in carried)
+        values = "".join(f", metrics[{literal(name)}] AS {quoted(columns[name])}" for name in in_facts)
         yield (
             f"CREATE VIEW {quoted(view_name('metrics', flag_key))} AS "
             f"SELECT *{values} FROM facts WHERE flag_key = {literal(flag_key)}"
@@ -59,24 +62,24 @@ def flag_views(flags: Mapping[str, Sequence[Contract]], by_unit: Collection[Even
         yield f"CREATE VIEW {quoted(view_name('units', flag_key))} AS {query}"
 
 
-def metric_columns(metrics: Collection[str], taken: Collection[str] = _TAKEN) -> dict[str, str]:
+def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_COLUMNS) -> dict[str, str]:
     """Return the column of each metric of a flag: its own name, unless that is taken.
 
     A metric `clean` becomes `metric_clean`, so `metric_clean` becomes `metric_metric_clean`. Metrics that differ only
     in capital letters all get a suffix: a query that named one of them fails, rather than reading the other.
     """
-    alike = Counter(map(_folded, metrics))
+    spellings = Counter(map(_fold_case, metrics))
     columns = {}
     for name in metrics:
-        column = f"metric_{name}" if re.sub("^(metric_)+", "", _folded(name)) in taken else name
-        columns[name] = column if alike[_folded(name)] == 1 else _suffixed(column)
+        column = f"metric_{name}" if re.sub("^(metric_)+", "", _fold_case(name)) in taken else name
+        columns[name] = column if spellings[_fold_case(name)] == 1 else _add_hash_suffix(column)
     return columns
 
 
-def _suffixed(name: str) -> str:
+def _add_hash_suffix(name: str) -> str:
     return f"{name}_x{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
-def _folded(name: str) -> str:
+def _fold_case(name: str) -> str:
     """Return the name as DuckDB compares it: it ignores the case of ASCII letters alone."""
-    return "".join(each.lower() if each.isascii() else each for each in name)
+    return "".join(char.lower() if char.isascii() else char for char in name)

@@ -11,7 +11,7 @@ import pyarrow.dataset as ds
 
 @dataclass(frozen=True, slots=True)
 class Lazy:
-    """Pass it to `connection.from_arrow`."""
+    """A table whose `batches` are computed for each query. Pass it to `connection.from_arrow`."""
 
     schema: pa.Schema
     batches: Callable[[], Iterable[pa.RecordBatch]]
@@ -25,10 +25,10 @@ class Lazy:
 
 
 class Scannable(ds.InMemoryDataset):  # type: ignore[misc]
-    """The same for rows of which only the columns are read that a query needs; `batches` takes their schema.
+    """Like `LazyTable`, but it reads only the columns that a query needs; `batches` takes their schema.
 
-    It relies on DuckDB's calling `scanner(columns=, filter=).to_reader()` on a data set, also on one of a subclass. A
-    batch is read when the query asks for it. Arrow's own data sets read ahead, however slowly a query takes rows.
+    It relies on DuckDB calling `scanner(columns=, filter=).to_reader()` on any subclass of a data set. A batch is read
+    only when the query asks for it, whereas Arrow's own data sets read ahead, however slow the query is.
     """
 
     def __init__(self, schema: pa.Schema, batches: Callable[[pa.Schema], Iterable[pa.RecordBatch]]) -> None:
@@ -36,7 +36,7 @@ class Scannable(ds.InMemoryDataset):  # type: ignore[misc]
         self._batches = batches
 
     def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
-        """Return what has a reader of these columns and rows."""
+        """Return an object whose `to_reader` reads these columns and rows."""
         schema = pa.schema(map(self.schema.field, columns or self.schema.names))
         if filter is None:
             batches = self._batches(schema)

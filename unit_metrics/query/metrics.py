@@ -14,7 +14,7 @@ EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
 
 MOST_COUNTED: Final = 255
-"""Of a unit's answers and events, where these are compared. That takes a byte each."""
+"""A unit's counts of answers and of events are capped at this number, so that each count fits into one byte."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,14 +22,14 @@ class Column:
     """A metric as a column of a query."""
 
     name: str
-    """Within the query. A number, because DuckDB ignores case and metric names do not."""
+    """The name within the query, such as `m0`. It is numbered, because DuckDB ignores case and metric names do not."""
     title: str
-    """In the result."""
+    """The name in the query's result."""
     metric: Metric
     carriers: Sequence[str] | None
     """The contract versions whose facts hold the metric as it is defined here; None for all."""
     is_by_unit: bool
-    """Whether some of its events name no flag. No fact has those."""
+    """Whether some of the metric's events name no flag. Facts never include such events."""
 
     @property
     def aggregate(self) -> str:
@@ -46,7 +46,7 @@ class Column:
 
     @property
     def unreadable_mark(self) -> str | None:
-        """The value by which an outcome says that `missing` must not stand in for the metric's field."""
+        """The marker by which an outcome says that the metric's field was unreadable, so `missing` must not apply."""
         metric = self.metric
         if metric.reads != "outcome" or metric.table or metric.field is None or metric.missing is None:
             return None
@@ -63,7 +63,7 @@ class Column:
 
     @property
     def may_report_calls(self) -> bool:
-        """Whether its events may come once per request, so that counting both shows what is missing."""
+        """Whether the metric's events may come once per request, so that fewer events than requests reveal a loss."""
         is_counted = is_owed_per_request(self.metric) or self.metric.per_call
         return is_counted and _reads_every_value(self.metric) and not (self.metric.where or self.metric.table)
 
@@ -74,7 +74,7 @@ class Source:
 
     name: str
     unit: str | None
-    """The attribute that names whose rows are read; None for the assigned unit."""
+    """The attribute that names the metrics' unit, such as `customer_id`; None for the assigned unit."""
     table: str | None
     """The relation of a warehouse table; None for the lake's events."""
     columns: Sequence[Column]
@@ -89,14 +89,14 @@ def sources_of(
 ) -> list[Source]:
     """Group metrics, given by title. The first source has the events of the assigned unit, even without any metric.
 
-    `by_unit` are the events that may name no flag; None if any may.
+    `flagless_events` are the events that may name no flag; None if any event may.
     """
     from unit_metrics.warehouse.views import relation  # noqa: PLC0415 - loads DuckDB, which a worker may not need
 
     groups: dict[tuple[str | None, str | None], list[Column]] = {(None, None): []}
     for number, (title, metric) in enumerate(metrics.items()):
         is_by_unit = by_unit is None or metric.unit is not None or (metric.reads, metric.event) in by_unit
-        column = Column(f"m{number}", title, metric, _carriers(metric, versions), is_by_unit)
+        column = Column(f"m{number}", title, metric, _versions_with_metric(metric, versions), is_by_unit)
         table = relation(metric) if metric.table else None
         groups.setdefault((metric.unit, table), []).append(column)
 
@@ -129,15 +129,15 @@ def names_alone(unit_events: str) -> str:
     """  # noqa: S608 - our own names
 
 
-def is_same_question(one: Metric, other: Metric) -> bool:
+def is_same_question(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics have the same value for the same events."""
     return all(
-        getattr(one, name) == getattr(other, name)
+        getattr(metric, name) == getattr(other, name)
         for name in ("name", "event", "field", "aggregate", "window_us", "reads", "unit", "table", "where", "after_us")
     )
 
 
-def _carriers(metric: Metric, versions: Sequence[Contract]) -> list[str] | None:
+def _versions_with_metric(metric: Metric, versions: Sequence[Contract]) -> list[str] | None:
     carriers = [
         contract.version
         for contract in versions

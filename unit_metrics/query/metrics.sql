@@ -25,8 +25,8 @@ coalesce({{ value }}, 'NaN')
 {%- endmacro %}
 
 {#
-What an event adds to a metric; NULL if the metric does not read it. One that fails the metric's conditions adds 0 to a
-count, since it shows that its source is delivering. One that lacks their fields is unknown: NaN.
+What an event adds to a metric; NULL if the metric does not read the event. An event that fails the metric's conditions
+adds 0 to a count, since it shows that its source is delivering. An event that lacks a condition's field is unknown: NaN.
 #}
 {% macro event_reading(column, has_maps) -%}
 {% set field = (column.metric.field or "") | literal %}
@@ -96,7 +96,7 @@ WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}
 {% endmacro %}
 
-{# Whether a row of `readings` counts. One that is `within` µs or more apart from the copy before is another event. #}
+{# Whether a row of `readings` counts. A row at least `within` µs apart from the previous copy is a separate event. #}
 {% macro is_first_copy(within) -%}
 (abs(epoch_us(event_time) - epoch_us(lag(event_time) OVER (PARTITION BY unit_id, copy ORDER BY arrival, checksum))) < {{ within }}) IS NOT TRUE
 {%- endmacro %}

@@ -1,6 +1,7 @@
-"""Tells the open events in a snapshot's segments from those that were decided after the segment was written.
+"""Finds the events in a snapshot's segments that are still open.
 
-The decided ones are in the tables. They are looked up once, at the latest when a query needs open events.
+A segment also holds events that were decided after it was written. Those events are in the tables, where they are
+looked up once, at the latest when a query needs open events.
 """
 
 from collections.abc import Callable, Iterator
@@ -20,7 +21,7 @@ from unit_metrics.query.segment_rows import COLUMNS, Segment, SegmentRows
 DECIDED_TABLES: Final = ("events", "unjoined")
 
 _DECIDED: Final = """
-    -- A row is a block of 64 offsets, with a bit for each whose record is in the tables and may still be in a segment.
+    -- A block has a bit for each of 64 offsets. It is set if the record is in the tables and may still be in a segment.
     WITH decided AS (
         SELECT generation, topic, partition, "offset"
         FROM events WHERE "offset" >= $first_offset AND event_time >= make_timestamptz($first_time)
@@ -55,7 +56,7 @@ def read_decided(connection: duckdb.DuckDBPyConnection, snapshot: Snapshot) -> p
 
 
 class OpenEvents:
-    """The open events of a snapshot. `decided` returns what `read_decided` does."""
+    """The open events of a snapshot. `decided` is called on demand, and returns the result of `read_decided`."""
 
     def __init__(self, rows: SegmentRows, decided: Callable[[], pa.Table]) -> None:
         self._rows = rows
@@ -63,7 +64,7 @@ class OpenEvents:
         self._marks: dict[str, pa.BooleanArray] = {}
 
     def look_up(self, decided: pa.Table) -> None:
-        """Take what `read_decided` has returned, in place of calling `decided` later."""
+        """Use this result of `read_decided`, instead of calling `decided` later."""
         self._read_decided = lambda: decided
 
     def marked(self) -> Scannable:
@@ -87,22 +88,22 @@ class OpenEvents:
             logs = Coded.of(rows["topic"]).paired(*(Coded.of(rows[name]) for name in origins))
 
             is_open = np.ones(len(rows), bool)
-            for code, named in enumerate(logs.values):
-                log = named if origins else (named, segment.generation, segment.partition)
-                own = np.flatnonzero(logs.codes == code)
-                is_open[own] = ~self._is_decided(log, offsets[own])
+            for code, key in enumerate(logs.values):
+                log = key if origins else (key, segment.generation, segment.partition)
+                in_log = np.flatnonzero(logs.codes == code)
+                is_open[in_log] = ~self._is_decided(log, offsets[in_log])
             yield is_open
 
     def _is_decided(self, log: _Log, offsets: Integers) -> Booleans:
         blocks, bits = self._decided.get(log, (np.zeros(0, np.int64), np.zeros(0, np.uint64)))
         near = slice(*np.searchsorted(blocks, [offsets.min() >> 6, (offsets.max() >> 6) + 1]))
-        places = np.flatnonzero(np.unpackbits(bits[near].view(np.uint8), bitorder="little"))
-        return np.isin(offsets, (blocks[near][places >> 6] << 6) | (places & 63))
+        set_bits = np.flatnonzero(np.unpackbits(bits[near].view(np.uint8), bitorder="little"))
+        return np.isin(offsets, (blocks[near][set_bits >> 6] << 6) | (set_bits & 63))
 
     @cached_property
     def _decided(self) -> dict[_Log, tuple[Integers, npt.NDArray[np.uint64]]]:
         """The blocks of offsets and their bits."""
         rows = self._read_decided()
         logs = zip(*rows.select(["topic", "generation", "partition"]).to_pydict().values(), strict=True)
-        blocks, bits = ([each.values.to_numpy() for each in rows[name]] for name in ("blocks", "bits"))
+        blocks, bits = ([cell.values.to_numpy() for cell in rows[name]] for name in ("blocks", "bits"))
         return dict(zip(logs, zip(blocks, bits, strict=True), strict=True))

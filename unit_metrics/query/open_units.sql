@@ -1,6 +1,6 @@
 {# The query of metric windows that have no fact, given the relation that has their exposures. #}
 {% macro open_units(events) %}
--- A row is a unit of a flag with an open metric window: what is known so far of its earliest one, in the columns of a fact.
+-- A row is a unit of a flag with an open metric window. It describes the earliest such window, in the columns of a fact.
 -- The marks mean what they do in facts; variation_mismatch comes when the window closes.
 WITH models AS (
     -- A row is a model name and settings that exposures report. DuckDB compiles a pattern for each row, so each is checked once.

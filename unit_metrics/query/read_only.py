@@ -25,13 +25,13 @@ _END: Final = re.compile(r"\s*;\s*(--.*)?\s*$")
 _RUNS_TEXT: Final = re.compile(r"query|json_execute_serialized_sql|\w*external_resource\w*", re.IGNORECASE)
 """Functions that run their argument as SQL or as a function."""
 
-_NAMES_FILES: Final = frozenset({"filename_pattern", "file_extension"})
+_FILE_NAME_OPTIONS: Final = frozenset({"filename_pattern", "file_extension"})
 """Options of COPY that become part of a path; with `../` in them the path is outside of the target."""
 
 
 def lock(connection: duckdb.DuckDBPyConnection) -> None:
     """Lock the settings of the connection: some of them name files that DuckDB writes."""
-    connection.execute("SET python_enable_replacements = false")  # `FROM rows` is no variable of this program
+    connection.execute("SET python_enable_replacements = false")  # `FROM rows` must not read a Python variable
     connection.execute("SET lock_configuration = true")
 
 
@@ -48,8 +48,8 @@ def check_read_only(connection: duckdb.DuckDBPyConnection, sql: str, lake: str) 
         text = text[_EXPLAIN.match(text).end() :]  # type: ignore[union-attr]
     if re.match(r"\s*COPY\b", text, re.IGNORECASE):
         text = "WITH copied AS (" + _END.sub("", text) + "\n) FROM copied"  # only a SELECT can be serialized
-    found = connection.execute("SELECT json_serialize_sql(?)", [text]).fetchall()
-    parsed = json.loads(found[0][0])
+    serialized = connection.execute("SELECT json_serialize_sql(?)", [text]).fetchall()
+    parsed = json.loads(serialized[0][0])
     if parsed["error"]:
         raise EvidenceError(
             "a query is one SELECT, EXPLAIN or COPY … TO, and a PIVOT names its values: ON column IN (…); "
@@ -68,15 +68,16 @@ def _nodes(tree: object) -> Iterator[Mapping[str, Any]]:
         yield tree
         tree = list(tree.values())
     if isinstance(tree, list):
-        for each in tree:
-            yield from _nodes(each)
+        for child in tree:
+            yield from _nodes(child)
 
 
 def _check_target(copy: Mapping[str, Any], lake: str) -> None:
     """Raise EvidenceError if a COPY writes into the lake, or to a place that is known only when it runs."""
-    path, options = copy["file_path"], [*copy["options"], *copy["parsed_options"]]
-    named = [option for option in options if option["key"].lower() in _NAMES_FILES]
-    if not path or any("/" in json.dumps(option) or option in copy["parsed_options"] for option in named):
+    path = copy["file_path"]
+    options = [*copy["options"], *copy["parsed_options"]]
+    name_options = [option for option in options if option["key"].lower() in _FILE_NAME_OPTIONS]
+    if not path or any("/" in json.dumps(option) or option in copy["parsed_options"] for option in name_options):
         raise EvidenceError("COPY … TO needs a path in quotes, and names of files without a /")
     path = _FILE_URL.sub("", path, 1)
     if is_bucket(lake):
@@ -91,15 +92,14 @@ def _check_target(copy: Mapping[str, Any], lake: str) -> None:
 
 
 def _overlap(target: Path, lake: Path) -> bool:
-    """Return whether one of the two is in the other; `samefile` knows bind mounts and disks that ignore case."""
-    above = [each for each in (target, *target.parents) if each.exists()]
-    return any(each.samefile(lake) for each in above) or (
-        target.exists() and any(target.samefile(each) for each in lake.parents)
-    )
+    """Return whether either path contains the other. `samefile` handles bind mounts and disks that ignore case."""
+    if any(path.exists() and path.samefile(lake) for path in (target, *target.parents)):
+        return True
+    return target.exists() and any(target.samefile(parent) for parent in lake.parents)
 
 
 def _has_links(target: Path) -> bool:
     """Return whether writing to the target may change a file that is elsewhere too."""
     if target.is_dir():
-        return any(each.is_symlink() for each in target.rglob("*"))
+        return any(path.is_symlink() for path in target.rglob("*"))
     return target.is_file() and target.stat().st_nlink > 1

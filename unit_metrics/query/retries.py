@@ -8,19 +8,19 @@ from typing import Final, TypeVar
 from contracts.errors import FilesReplaced
 
 TRIES: Final = 6
-"""How often the same error may occur. A new snapshot has no replaced file, so it then has another cause."""
+"""How often the same error may occur. A new snapshot has no replaced files, so a repeated error has another cause."""
 
 PAUSE_S: Final = 0.5
-"""Between two tries; files of a day are replaced within a second."""
+"""The pause between two attempts. The files of a day are replaced within a second."""
 
 PATIENCE_S: Final = 900.0
-"""Workers compact one partition after another, which takes minutes, and each can fail a query."""
+"""How long to keep retrying. Workers compact partitions in turn for minutes, and each compaction can fail a query."""
 
 _T = TypeVar("_T")
 
 
 class Retries:
-    """The failed tries of one read. It continues while each fails for another file."""
+    """Tracks the failed attempts of one read. Retrying continues as long as the attempts fail on different files."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -28,7 +28,7 @@ class Retries:
         self._failures = Counter[str]()
 
     def wait_after(self, error: FilesReplaced) -> None:
-        """Pause before the next try; raise the error if there is none."""
+        """Pause before the next attempt, or raise the error if no attempts are left."""
         self._deadline = self._deadline or self._clock() + PATIENCE_S
         self._failures[str(error)] += 1
         if self._failures[str(error)] >= TRIES or self._clock() > self._deadline:
@@ -37,7 +37,7 @@ class Retries:
 
 
 def again(read: Callable[[], _T], clock: Callable[[], float] = time.monotonic) -> _T:
-    """Return what `read` returns, which is called again if it raises `FilesReplaced`."""
+    """Return the result of `read`, calling it again whenever it raises `FilesReplaced`."""
     retries = Retries(clock)
     while True:
         try:

@@ -17,11 +17,11 @@ from unit_metrics.query.lazy import Scannable
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
-_ROWS: Final = 100_000
-_BYTES: Final = 32 * 2**20
-"""Batches are put together up to these sizes. Each takes DuckDB about a millisecond, however small it is."""
+_MAX_BATCH_ROWS: Final = 100_000
+_MAX_BATCH_BYTES: Final = 32 * 2**20
+"""Small batches are combined, because each batch takes DuckDB about a millisecond, however small it is."""
 
-_AT_A_TIME: Final = 16  # files that are fetched from a bucket
+_PARALLEL_DOWNLOADS: Final = 16
 
 
 def _as_list(field: pa.Field) -> pa.Field:
@@ -31,7 +31,7 @@ def _as_list(field: pa.Field) -> pa.Field:
 
 
 _ORIGINS: Final = {"generation": "origin_generation", "record_partition": "origin_partition"}
-"""Where a record was read, and the columns that say so for one that was carried over from an earlier generation."""
+"""The columns that say where a record was read, each with its stored column for records of earlier generations."""
 
 COLUMNS: Final = pa.schema(
     [
@@ -52,25 +52,25 @@ class Segment:
     partition: int
 
     def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        """Yield these of the `COLUMNS`."""
-        usual = {"partition": self.partition, "record_partition": self.partition, "generation": self.generation}
-        origins = {name: own for name, own in _ORIGINS.items() if self.file.has_carried and name in names}
-        in_file = [*(name for name in names if name not in usual), *origins.values()] or ["offset"]
+        """Yield batches with the named `COLUMNS`."""
+        constants = {"partition": self.partition, "record_partition": self.partition, "generation": self.generation}
+        origins = {name: origin for name, origin in _ORIGINS.items() if self.file.has_carried and name in names}
+        in_file = [*(name for name in names if name not in constants), *origins.values()] or ["offset"]
         schema = pa.schema(map(COLUMNS.field, names or ["partition"]))
 
         def column(rows: pa.Table, field: pa.Field) -> pa.Array:
-            if field.name not in usual:
-                return _in_one(rows[field.name]).view(field.type)
-            value = pa.scalar(usual[field.name], field.type)
+            if field.name not in constants:
+                return _to_array(rows[field.name]).view(field.type)
+            value = pa.scalar(constants[field.name], field.type)
             if field.name in origins:
-                return _in_one(rows[origins[field.name]]).fill_null(value)
+                return _to_array(rows[origins[field.name]]).fill_null(value)
             return pa.repeat(value, len(rows))
 
-        for rows in gathered(self.source.tables(in_file), _ROWS, _BYTES):
+        for rows in gathered(self.source.tables(in_file), _MAX_BATCH_ROWS, _MAX_BATCH_BYTES):
             yield pa.RecordBatch.from_arrays([column(rows, field) for field in schema], schema=schema)
 
 
-def _in_one(column: pa.ChunkedArray) -> pa.Array:
+def _to_array(column: pa.ChunkedArray) -> pa.Array:
     return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()  # which always copies
 
 
@@ -83,24 +83,28 @@ class SegmentRows:
         self._extracts = _extract_flag(storage, snapshot)
 
     def all(self) -> Scannable:
-        return Scannable(COLUMNS, lambda schema: (rows for each in self.segments() for rows in each.read(schema.names)))
+        def read(schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+            for segment in self.segments():
+                yield from segment.read(schema.names)
+
+        return Scannable(COLUMNS, read)
 
     def segments(self) -> Iterator[Segment]:
         """Yield the segments; each file is open while its segment is used."""
         listed = self._snapshot.segments
-        for first in range(0, len(listed), _AT_A_TIME):
-            some = listed[first : first + _AT_A_TIME]
-            places = parallel(self._place, (file for _, file in some))
-            for (manifest, file), place in zip(some, places, strict=True):
-                yield Segment(file, stored(file, place), self._snapshot.generation, manifest.partition)
+        for first in range(0, len(listed), _PARALLEL_DOWNLOADS):
+            batch = listed[first : first + _PARALLEL_DOWNLOADS]
+            sources = parallel(self._locate, (file for _, file in batch))
+            for (manifest, file), source in zip(batch, sources, strict=True):
+                yield Segment(file, stored(file, source), self._snapshot.generation, manifest.partition)
 
-    def _place(self, segment: SegmentRef) -> str | pa.BufferReader:
+    def _locate(self, segment: SegmentRef) -> str | pa.BufferReader:
         extract = self._extracts.get(segment.name)
         return self._storage.source(segment) if extract is None else pa.BufferReader(extract)
 
 
 def _extract_flag(storage: Storage, snapshot: Snapshot) -> dict[str, pa.Buffer | None]:
-    """Return by name what `_extract` gives for the segments that the snapshot's flag shares with other flags."""
+    """Extract the flag's rows from each segment that also has other flags. The keys are the segments' names."""
     if snapshot.flag is None:
         return {}
     shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1]

@@ -9,9 +9,9 @@ import duckdb
 
 from sinks.storage.temporary import process_directory
 
-_THREAD_MEGABYTES: Final = 200
+_MEGABYTES_PER_THREAD: Final = 200
 
-_KEYLESS: Final = """
+_ANY_WITHOUT_CHECKSUM: Final = """
     SELECT 1 FROM events WHERE checksum IS NULL
     UNION ALL SELECT 1 FROM source.unjoined_records WHERE checksum IS NULL
     UNION ALL SELECT 1 FROM source.segments WHERE checksum IS NULL
@@ -30,7 +30,7 @@ def open_database() -> duckdb.DuckDBPyConnection:
 def limit_memory(connection: duckdb.DuckDBPyConnection, megabytes: int) -> None:
     """Spill to disk beyond a limit, and use no more threads than fit into it: their own buffers cannot spill."""
     [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
-    fitting = max(megabytes // _THREAD_MEGABYTES, 1)
+    fitting = max(megabytes // _MEGABYTES_PER_THREAD, 1)
     connection.execute(f"SET memory_limit = '{megabytes}MB'; SET threads = {min(threads, fitting)}")
 
 
@@ -49,16 +49,19 @@ def configure_for_entries(connection: duckdb.DuckDBPyConnection) -> None:
         SET streaming_buffer_size = '20MB';  -- so that it keeps working while Python takes the rows
         SET preserve_insertion_order = false;
         -- DuckDB cannot estimate Arrow data, and would build hash tables from the larger side of a join. It would also
-        -- share scans of the same files, which then read the columns of all.
+        -- share scans of the same files, and each shared scan would read the columns of all its users.
         SET disabled_optimizers = 'build_side_probe_side,join_order,common_subplan';
     """)
-    if not connection.sql(_KEYLESS).fetchall():
+    if not connection.sql(_ANY_WITHOUT_CHECKSUM).fetchall():
         connection.execute("CREATE OR REPLACE MACRO source.may_lack_keys() AS false")
 
 
 @contextmanager
 def with_threads(connection: duckdb.DuckDBPyConnection, rule: Callable[[int], int]) -> Iterator[int]:
-    """Change the threads of the database by a rule, and yield how many it had. One is whichever sends a query."""
+    """Set the number of threads to `rule(current)` for a block, and yield the previous number.
+
+    The thread that sends a query counts as one of them.
+    """
     [(threads,)] = connection.sql("SELECT current_setting('threads')").fetchall()
     connection.execute(f"SET threads = {max(rule(threads), 1)}")
     try:

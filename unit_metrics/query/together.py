@@ -15,9 +15,9 @@ _T = TypeVar("_T")
 def together(
     connection: duckdb.DuckDBPyConnection, run: Callable[[str, duckdb.DuckDBPyConnection], _T], queries: Sequence[str]
 ) -> list[_T]:
-    """Return what `run` does for each query, on a cursor. That lacks the connection's variables and temporary tables.
+    """Call `run` for each query with its own cursor, and return the results.
 
-    If one query fails, the others are interrupted.
+    A cursor lacks the connection's variables and temporary tables. If one query fails, the others are interrupted.
     """
     with ExitStack() as stack:
         cursors = [stack.enter_context(connection.cursor()) for _ in queries]

@@ -1,7 +1,7 @@
 """The query behind `units_<flag key>`: units by epoch, and their metrics as they are defined today.
 
 Facts serve as a cache. A window is computed from its events if it has no fact, if a metric was changed since, or if
-events came that its fact lacks: late ones, and those without a flag.
+its fact lacks some events: late events, or events without a flag.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -19,7 +19,7 @@ def units_query(
 ) -> str:
     """Return the query of a flag, given all versions of its contract, and its metrics by column.
 
-    `by_unit` are the events that may name no flag; None if any may.
+    `flagless_events` are the events that may name no flag; None if any event may.
     """
     sources = sources_of(metrics, versions, by_unit)
     by_title = {column.title: (column, source) for source in sources for column in source.columns}

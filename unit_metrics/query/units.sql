@@ -93,7 +93,7 @@ windows AS (
     UNION ALL BY NAME
     SELECT
         epoch, unit_id, variation, window_start AS entered_at, state, flags, fallbacks, failures,
-        -- After a move to fewer partitions, the others have taken over the units of those that are gone.
+        -- After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
         coalesce(watermark, (SELECT min(watermark) FROM manifests)) AS known_until,
         coalesce(map_from_entries(attributes), MAP {}) AS attributes, partition, true AS has_events, contract_version,
         true AS is_stale
@@ -109,7 +109,7 @@ first_windows AS (
     QUALIFY row_number() OVER (PARTITION BY epoch, unit_id ORDER BY entered_at, variation, checkpoint) = 1
 ),
 uncached AS (
-    -- A row is a window whose metrics are computed from events. All others have them in their fact.
+    -- A row is a window whose metrics are computed from events. Other windows take their metrics from their fact.
     SELECT DISTINCT unit_id, variation, entered_at FROM first_windows WHERE has_events AND (is_stale OR unit_id IN (FROM revised))
 ),
 {{ measure(events, "uncached") }}

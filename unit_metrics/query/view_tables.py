@@ -1,6 +1,7 @@
-"""What manifests and contracts say, as rows of the tables that `views.sql` creates."""
+"""Converts manifests and contracts to rows of the tables that `views.sql` creates."""
 
 import json
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby, pairwise
@@ -16,7 +17,7 @@ from sinks.snapshot import Snapshot
 from sinks.storage import Storage, parallel
 
 Rows = list[dict[str, Any]]
-"""They may have more than the columns of their table."""
+"""A row may have keys that are not columns of its table."""
 
 _BEGINNING: Final = -(2**62)  # µs; before and after all event times
 _END: Final = 2**62
@@ -26,34 +27,28 @@ def manifest_tables(storage: Storage, snapshot: Snapshot) -> dict[str, Rows]:
     """Return the rows about partitions."""
     manifests = snapshot.manifests
     unpublished = {file.name for file in snapshot.files if file.staged}
-    return {
-        "manifests": [
-            dict(each)
-            | {
-                "segments": len(each.segments),
-                "segment_rows": sum(file.rows for file in each.segments),
-                "unpublished": sum(file.name in unpublished for file in each.unpublished()),
-            }
-            for each in manifests
-        ],
-        "topics": [
-            dict(topic) | each.log(topic.name)._asdict() | {"kind": kind}
-            for each in manifests
-            for kind, topic in each.topics.items()
-        ],
-        "removals": [
-            {"removed_at": removal.at, "rule": removal.rule, "partition": each.partition, "fate": fate, "rows": count}
-            for each in manifests
-            for removal in removals(storage, each)
-            for fate, count in removal.rows.items()
-        ],
-        "source.logs": [dict(span) for manifest in manifests for span in manifest.logs()],
-        "gaps": [dict(gap) for manifest in manifests for gap in manifest.gaps],
-        "retention": [*_retention(manifests)],
-        "source.deleted_names": [
-            {"kind": kind, "name": name} for each in manifests for kind, name in each.deleted_names
-        ],
-    }
+
+    tables: dict[str, Rows] = defaultdict(list)
+    for manifest in manifests:
+        counts = {
+            "segments": len(manifest.segments),
+            "segment_rows": sum(file.rows for file in manifest.segments),
+            "unpublished": sum(file.name in unpublished for file in manifest.unpublished()),
+        }
+        tables["manifests"].append(dict(manifest) | counts)
+
+        for kind, topic in manifest.topics.items():
+            tables["topics"].append(dict(topic) | manifest.log(topic.name)._asdict() | {"kind": kind})
+        for removal in removals(storage, manifest):
+            shared = {"removed_at": removal.at, "rule": removal.rule, "partition": manifest.partition}
+            tables["removals"] += [shared | {"fate": fate, "rows": count} for fate, count in removal.rows.items()]
+
+        tables["source.logs"] += map(dict, manifest.logs())
+        tables["gaps"] += map(dict, manifest.gaps)
+        tables["source.deleted_names"] += [{"kind": kind, "name": name} for kind, name in manifest.deleted_names]
+
+    tables["retention"] = [*_retention(manifests)]
+    return tables
 
 
 def range_table(storage: Storage, manifests: Sequence[Manifest], holds: Ranges) -> pa.Table:
@@ -62,29 +57,34 @@ def range_table(storage: Storage, manifests: Sequence[Manifest], holds: Ranges) 
 
 
 def contract_tables(contracts: Iterable[Contract], epochs: Mapping[str, int]) -> dict[str, Rows]:
-    """Return the rows about versions of contracts; `epochs` has the epoch of each."""
+    """Return the rows about versions of contracts; `epochs` has the epoch of each version."""
     tables: dict[str, Rows] = {"source.contracts": [], "source.routes": [], "source.states": []}
-    for each in contracts:
-        of = {"contract_version": each.version}
+    for contract in contracts:
+        version = {"contract_version": contract.version}
         names = ("flag_key", "experiment_key", "text", "unit", "eligible_segment", "exclusions")
-        contract = {name: getattr(each, name) for name in names}
-        tables["source.contracts"].append(of | contract | {"epoch": epochs[each.version]})
-        for name, route in each.variations.items():
-            what = {dimension: getattr(route, dimension) for dimension in DIMENSIONS}
-            what["settings"] = json.dumps(route.settings)
-            tables["source.routes"].append(of | what | {"variation": name, "model_pattern": route.model_pattern})
-        entries = [(None, _BEGINNING), *each.states, (None, _END)] if each.states else []
+        fields = {name: getattr(contract, name) for name in names}
+        tables["source.contracts"].append(version | fields | {"epoch": epochs[contract.version]})
+        for name, route in contract.variations.items():
+            parts = {dimension: getattr(route, dimension) for dimension in DIMENSIONS}
+            parts["settings"] = json.dumps(route.settings)
+            tables["source.routes"].append(version | parts | {"variation": name, "model_pattern": route.model_pattern})
+        entries = [(None, _BEGINNING), *contract.states, (None, _END)] if contract.states else []
         for (state, since), (_, until) in pairwise(entries):
             is_wrong = state in UNUSED_STATES
-            tables["source.states"].append(of | {"state": state, "since": since, "until": until, "is_wrong": is_wrong})
+            tables["source.states"].append(
+                version | {"state": state, "since": since, "until": until, "is_wrong": is_wrong}
+            )
     return tables
 
 
 def _retention(manifests: Iterable[Manifest]) -> Iterator[dict[str, Any]]:
     """Yield from when on each flag has its events and facts, if some were deleted because of their age."""
-    horizons = sorted((each for manifest in manifests for each in manifest.horizons.items()), key=itemgetter(0))
+    horizons = sorted((entry for manifest in manifests for entry in manifest.horizons.items()), key=itemgetter(0))
     for flag, of_flag in groupby(horizons, itemgetter(0)):
-        mine = [horizon for _, horizon in of_flag]
-        times = {name: max(getattr(each, name) for each in mine) or None for name in ("events_since", "facts_since")}
+        flag_horizons = [horizon for _, horizon in of_flag]
+        times = {
+            name: max(getattr(horizon, name) for horizon in flag_horizons) or None
+            for name in ("events_since", "facts_since")
+        }
         if any(times.values()):
             yield {"flag_key": flag, **times}

@@ -1,10 +1,10 @@
--- The relations that analysts see, and in the schema `source` those that they are made of. They are created at each
+-- The relations that analysts see, and in the schema `source` the relations behind them. They are created for each
 -- connection. view_tables.py fills the tables, from manifests and contracts; views.py creates the views over the lake's
 -- files: source.facts, events, unjoined, refused, unit_events, and source.segments.
 --
--- A row of source.segments is a record in a file of open events, and source.open_events has those that are not decided
--- yet. Maps are lists of entries there, which is faster by far. `partition` is the one that will decide the event; one
--- of an earlier generation may have been read in another, its `record_partition`.
+-- A row of source.segments is a record in a file of open events, and source.open_events has the records that are not
+-- decided yet. Both have lists of entries instead of maps, which is much faster. `partition` is the partition that will
+-- decide the event. An event of an earlier generation may have been read in another partition, its `record_partition`.
 
 -- A row is a partition, as its newest manifest has it.
 CREATE TABLE manifests (
@@ -19,12 +19,12 @@ CREATE TABLE topics (
     generation INTEGER
 );
 
--- A row is the same, of all generations.
+-- Like `topics`, but for all generations.
 CREATE TABLE source.logs (
     generation INTEGER, topic VARCHAR, "partition" INTEGER, kind VARCHAR, first_offset BIGINT, next_offset BIGINT
 );
 
--- A row is a fate of rows that were deleted on purpose at one time.
+-- A row counts the rows of one fate that were deleted on purpose at one time.
 CREATE TABLE removals (removed_at TIMESTAMPTZ, "rule" VARCHAR, "partition" INTEGER, fate VARCHAR, "rows" BIGINT);
 
 -- A row is a recorded loss of records; NULL where it is unknown.
@@ -36,7 +36,7 @@ CREATE TABLE gaps (
 -- A row is a flag, and since when its events and facts are there: older ones were deleted because of their age.
 CREATE TABLE retention (flag_key VARCHAR, events_since TIMESTAMPTZ, facts_since TIMESTAMPTZ);
 
--- A row is the name of events without a flag of which some were deleted because of their age.
+-- A row is the name of an event without a flag, if retention has deleted some events with that name.
 CREATE TABLE source.deleted_names (kind VARCHAR, name VARCHAR);
 
 -- A row is a version of a contract, with its epoch and who takes part. The newest version of a flag is its last row.
@@ -58,8 +58,8 @@ CREATE TABLE source.states (
 
 -- A row is a fact with the epoch of its contract.
 CREATE VIEW facts AS
-SELECT kept.*, contracts.epoch
-FROM source.facts AS kept
+SELECT stored.*, contracts.epoch
+FROM source.facts AS stored
 LEFT JOIN source.contracts USING (contract_version);
 
 -- The value of a key in a list of entries. DuckDB lists the keys once for all lookups of a query outside of CASE.
@@ -86,7 +86,7 @@ SELECT
     prompt_version, retrieval_profile, settings
 FROM recorded;
 
--- A row is a valid event that belongs to no fact and repeats none of its window. Formats 1 and 2 did not decode these.
+-- A row is a valid event that belongs to no fact and is not a duplicate. Formats 1 and 2 did not decode these events.
 CREATE VIEW source.unjoined_records AS
 SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values")
 FROM unjoined
@@ -123,7 +123,7 @@ without_fact AS (
     FROM source.unjoined_records
 ),
 every_record AS (
-    -- The join has removed the copies among these.
+    -- The join has already removed the duplicates among these events.
     SELECT
         * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"),
         window_start AS dated_at, hash(kind, "offset") AS keyless_copy
@@ -171,18 +171,18 @@ WITH used AS (
     GROUP BY contract_version
 )
 SELECT
-    kept.flag_key,
-    kept.epoch,
+    stored.flag_key,
+    stored.epoch,
     contract_version,
-    kept.experiment_key,
+    stored.experiment_key,
     used.first_used,
     used.last_used,
     coalesce(used.facts, 0) AS facts,
     coalesce(used.clean, 0) AS clean,
-    kept.text
-FROM source.contracts AS kept
+    stored.text
+FROM source.contracts AS stored
 LEFT JOIN used USING (contract_version)
-ORDER BY kept.flag_key, kept.epoch, used.first_used, contract_version;
+ORDER BY stored.flag_key, stored.epoch, used.first_used, contract_version;
 
 -- A row is a flag, epoch and variation: its facts, and how many of them carry each mark.
 CREATE VIEW facts_by_variation AS

@@ -7,12 +7,16 @@ from unit_metrics.unit_values.observations import NEVER, Observations, together
 from unit_metrics.unit_values.observing import observe_table
 
 
-def add_table_rows(lake: str, metric: Metric | Ratio, seen: Observations, now: int) -> tuple[Observations, int]:
-    """Return the events with the rows of their units, and how far all tables are complete. Raises UnreadableTable."""
+def add_table_rows(lake: str, metric: Metric | Ratio, events: Observations, now: int) -> tuple[Observations, int]:
+    """Add the table rows of the exposed units to the events; also return the time up to which all tables are complete.
+
+    Raises UnreadableTable.
+    """
     from unit_metrics.warehouse.rows import rows_of  # noqa: PLC0415 - DuckDB takes a quarter of a worker's start
 
-    exposures = seen.at(seen.is_exposure)
-    parts, known_until = [seen], NEVER
+    exposures = events.at(events.is_exposure)
+    parts = [events]
+    known_until = NEVER
     for number, part in enumerate(metric.parts):
         if part.table is None:
             continue

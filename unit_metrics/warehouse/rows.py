@@ -39,7 +39,9 @@ def rows_of(
         parts = [_interpret(sheet, table, value, where) for sheet in sheets]
         if not any(part.select("1", "LIMIT 1") for part in parts):
             needed = "a trace" if table.time is None else "a unit and a time"
-            wanted = f", and the wanted {' and '.join(each.field for each in where)}" if where and value else ""
+            wanted = (
+                f", and the wanted {' and '.join(condition.field for condition in where)}" if where and value else ""
+            )
             raise UnreadableTable(f"no row of {table.path} has {needed}{wanted}")
 
         # A date counts as the end of its day, so that a refund follows an exposure of the same day.
@@ -56,7 +58,7 @@ def _interpret(sheet: Sheet, table: Table, value: str | None, where: Sequence[Co
     tests = [is_among(sheet.column(condition.field).cell, condition) for condition in where]
     is_wanted = f"({' AND '.join(tests) or 'true'}) IS TRUE"
     needed = [f"{sheet.column(title).cell} IS NOT NULL" for title in (table.unit, table.time) if title is not None]
-    if value is not None:  # first, since other rows may have values of another type
+    if value is not None:  # filter before parsing, because unwanted rows may have values of another type
         needed.append(is_wanted)
     events = replace(sheet, rows=f"(FROM {sheet.rows} WHERE {' AND '.join(needed)})")
 

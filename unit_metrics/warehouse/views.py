@@ -31,14 +31,17 @@ _TRACED = """
 
 
 def relation(metric: Metric) -> str:
-    """Return the name of the relation that has the rows of a metric's table."""
+    """Return the name of the relation that has the rows of a metric's table.
+
+    The queries of signals contain this name. It depends on the class and field names of `Table` and `Condition`.
+    """
     return "source.table_" + hashlib.sha256(repr((metric.table, metric.field, metric.where)).encode()).hexdigest()[:16]
 
 
 def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterable[Metric]) -> None:
-    """Create the relations of these metrics. Each is read whenever a query needs it.
+    """Create the relations of these metrics. A relation reads its files whenever a query needs it.
 
-    One that cannot be read has no rows, and `source.unread` has a row that says why.
+    A relation that cannot be read has no rows, and `source.unread` has a row with the error.
     """
     unreadable: dict[str, str] = {}
 
@@ -64,15 +67,18 @@ def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterab
 
 
 def read_tables(connection: duckdb.DuckDBPyConnection, metrics: Iterable[Metric]) -> dict[str, str]:
-    """Read the tables of these metrics, once for all later queries; return why some cannot be read, by metric."""
+    """Load the tables of these metrics once, for all later queries.
+
+    Return the error for each unreadable table's metric.
+    """
     names = {metric.name: relation(metric) for metric in metrics if metric.table}
     for name in dict.fromkeys(names.values()):
         connection.execute(f"CREATE TABLE IF NOT EXISTS {name}_read AS FROM {name}")
         connection.execute(f"CREATE OR REPLACE VIEW {name} AS FROM {name}_read")
-    found = dict(connection.sql("FROM source.unread").fetchall())
-    return {metric: found[name] for metric, name in names.items() if name in found}
+    errors = dict(connection.sql("FROM source.unread").fetchall())
+    return {metric: errors[name] for metric, name in names.items() if name in errors}
 
 
 def problems(connection: duckdb.DuckDBPyConnection) -> list[str]:
-    """Return why tables could not be read that queries of this connection needed."""
+    """Return the errors of the tables that this connection's queries needed, but could not read."""
     return [problem for (problem,) in connection.sql("SELECT DISTINCT problem FROM source.unread").fetchall()]
