@@ -1,1 +1,4 @@
-"""Tools for operators: the audit, the doctor, dead letters, status and the demo."""
+"""The work behind the commands, such as the audit, the doctor, imports, the relay and rollbacks.
+
+The subpackages are named after their commands. Start at a command's module in `cli/`, and follow its call.
+"""

@@ -1,9 +1,9 @@
 """A request to forget, from the IDs to the result: the work of `evidence forget`.
 
 1. `subjects` finds the units that have the IDs as an attribute.
-2. `forgetting` removes their rows from each partition, and `mentions` replaces the IDs in the rows of others.
-3. Both are repeated once workers have read what was published before.
-4. `side_files` erases the IDs in histories, and `tombstones` keep the records from returning.
+2. `UnitRemover` removes their rows from each partition, and replaces the IDs in the rows of other units.
+3. Both steps are repeated once workers have read all records that were published before the request.
+4. The IDs are erased from histories, and tombstones keep the records from returning.
 
 A journal in the lake has the units and the key of the pseudonyms until the end. So a command that was killed can be run
 again, although the rows by which it had found some units are gone.
@@ -35,7 +35,7 @@ from sinks.storage import open_storage
 from sinks.storage.temporary import process_directory
 
 _JOURNALS: Final = "forgetting"
-_MOST_HINTS: Final = 10
+_MAX_HINTS: Final = 10
 
 
 class _Journal(msgspec.Struct):
@@ -55,12 +55,12 @@ class Erased:
     """Where IDs may still be in the lake, and what to do."""
     notes: list[str] = field(default_factory=list)
     trouble: str = ""
-    """Why the lake may get more rows of the units; mostly empty."""
+    """Why the lake may still receive rows of the units; usually empty."""
 
 
 @dataclass
 class Erasure:
-    """One request. Call `preview` or `run`, once."""
+    """One request to forget units. Call either `preview` or `run`, once."""
 
     lake: str
     ids: Collection[str]
@@ -79,14 +79,16 @@ class Erasure:
         self._tombstones = Tombstones(self._storage, lake_id)
         self._manifests = newest_manifests(self._storage)
         self._contracts = stored_contracts(self._storage, self._manifests)
-        self.metrics = [metric for each in self._contracts for metric in each.all_metrics if isinstance(metric, Metric)]
-        """Those of all flag files in the lake."""
+        self.metrics = [
+            metric for contract in self._contracts for metric in contract.all_metrics if isinstance(metric, Metric)
+        ]
+        """The metrics of all flag files in the lake."""
 
-        self._named = {*self.ids, *(value for _, value in self.attributes)}
-        self._matched = set[str]()
+        self._requested_ids = {*self.ids, *(value for _, value in self.attributes)}
+        self._matched_values = set[str]()
         # An attribute that a flag file declares as the unit of a metric names the same person as the unit does.
         unit_attributes = {metric.unit for metric in self.metrics if metric.unit}
-        self._attributes = {*self.attributes, *((name, each) for name in unit_attributes for each in self.ids)}
+        self._attributes = {*self.attributes, *((name, unit) for name in unit_attributes for unit in self.ids)}
 
         request = msgspec.json.encode([lake_id, sorted(self.ids), sorted(self.attributes)])
         self._journal_name = f"{_JOURNALS}/{hashlib.sha256(request).hexdigest()[:32]}.json"
@@ -98,24 +100,24 @@ class Erasure:
     def preview(self) -> Erased:
         """Return what `run` would do, and write nothing."""
         self._find_units()
-        forgetter = self._forgetter()
+        remover = self._new_remover()
         for lineage in lineages(self._storage):
-            self._result.rows.add(self._count(forgetter, lineage))
+            self._result.rows.add(self._search_partition(remover, lineage))
         return self._finish(dry_run=True)
 
     def run(self, await_workers: Callable[[], str]) -> Erased:
-        """Forget the IDs. `await_workers` waits until the lake has all that is published, or returns why it cannot."""
+        """Forget the IDs. `await_workers` waits until the lake has all published records, or returns why it cannot."""
         began = self.clock()
         process_directory()  # deletes the temporary files of commands that were killed
         self._find_units()
-        forgetter = self._begin()
-        self._remove(forgetter)
+        remover = self._save_journal_and_start()
+        self._remove(remover)
 
         while not self._result.trouble:
             self._result.trouble = await_workers()
             if self._find_units():
-                forgetter = self._begin()
-            removed = self._remove(forgetter)
+                remover = self._save_journal_and_start()
+            removed = self._remove(remover)
             if not removed["refused.rerouted"]:  # otherwise their copies may still be unread
                 break
 
@@ -130,20 +132,20 @@ class Erasure:
         return result
 
     def _find_units(self) -> bool:
-        """Add the units that the lake has now; return whether there are new ones."""
+        """Add the matching units to the journal in memory; return whether any of them is new."""
         known = len(self._journal.units)
-        self._journal.units |= self._named
+        self._journal.units |= self._requested_ids
         for unit, value in units_with(self.lake, self._attributes):
             if not (self.keep_facts and unit.startswith("forgotten-")):
                 self._journal.units.add(unit)
-                self._matched.add(value)
+                self._matched_values.add(value)
         return len(self._journal.units) > known
 
-    def _begin(self) -> Forgetter:
+    def _save_journal_and_start(self) -> Forgetter:
         self._storage.replace(self._journal_name, msgspec.json.encode(self._journal))
-        return self._forgetter()
+        return self._new_remover()
 
-    def _forgetter(self) -> Forgetter:
+    def _new_remover(self) -> Forgetter:
         return Forgetter(
             self._storage,
             frozenset(self._journal.units),
@@ -160,27 +162,27 @@ class Erasure:
     def _pseudonym(self, text: str) -> str:
         return f"forgotten-{hmac.digest(self._journal.key, text.encode(), hashlib.sha256).hex()[:32]}"
 
-    def _add_tombstones(self, found: RowsOfUnits) -> None:
-        if found.units:
-            self._tombstones.add({unit: Cutoff(event_time=time) for unit, time in found.units.items()}, self.new_id)
+    def _add_tombstones(self, matches: RowsOfUnits) -> None:
+        if matches.units:
+            self._tombstones.add({unit: Cutoff(event_time=time) for unit, time in matches.units.items()}, self.new_id)
 
-    def _remove(self, forgetter: Forgetter) -> Counter[str]:
+    def _remove(self, remover: Forgetter) -> Counter[str]:
         """Remove the units from all partitions; return the number of their rows by fate."""
-        found = RowsOfUnits()
+        matches = RowsOfUnits()
         self._result.remaining.clear()
         self._result.rows.remaining.clear()
         for lineage in lineages(self._storage):
             try:
-                found.add(forgetter.forget(lineage.partition))
+                matches.add(remover.forget(lineage.partition))
             except DamagedFile as error:
                 self._result.remaining.append(f"partition {lineage.partition} was not changed: {error}")
-        self._result.rows.add(found)
-        return found.removed + found.renamed
+        self._result.rows.add(matches)
+        return matches.removed + matches.renamed
 
-    def _count(self, forgetter: Forgetter, lineage: Lineage) -> RowsOfUnits:
+    def _search_partition(self, remover: Forgetter, lineage: Lineage) -> RowsOfUnits:
         while (manifest := lineage.newest()) is not None:
             with suppress(Fenced), fencing(self._storage, manifest):  # workers have replaced a file
-                return forgetter.find(manifest)
+                return remover.find(manifest)
         return RowsOfUnits()
 
     def _finish(self, *, dry_run: bool) -> Erased:
@@ -192,18 +194,22 @@ class Erasure:
             result.replaced["history"] = files
 
         mentioned = {mention.identifier for mention in (*result.rows.erased, *result.rows.remaining)}
-        result.not_found = sorted(self._named - result.rows.units.keys() - self._matched - mentioned)
-        result.remaining += map(_explain, sorted(result.rows.remaining))
+        result.not_found = sorted(self._requested_ids - result.rows.units.keys() - self._matched_values - mentioned)
+        result.remaining += map(_explain_remaining, sorted(result.rows.remaining))
         result.remaining += unreachable_files(self._storage, mentions)
-        result.remaining += self._unsearchable(mentions)
+        result.remaining += self._describe_unsearchable(mentions)
         result.notes += self._notes(dry_run=dry_run)
         return result
 
-    def _unsearchable(self, mentions: Mentions) -> Iterator[str]:
+    def _describe_unsearchable(self, mentions: Mentions) -> Iterator[str]:
         used = {version for manifest in self._manifests for version in manifest.contracts}
-        restricted = [each for each in self._contracts if each.version in used and each.attributes is not None]
+        restricted = [
+            contract for contract in self._contracts if contract.version in used and contract.attributes is not None
+        ]
         for name in sorted({name for name, _ in self.attributes}):
-            if flags := sorted({each.flag_key for each in restricted if name not in (each.attributes or ())}):
+            if flags := sorted(
+                {contract.flag_key for contract in restricted if name not in (contract.attributes or ())}
+            ):
                 yield (
                     f"closed windows of {', '.join(flags)} cannot be searched by {name}, since the flag file does not "
                     "list it under attributes; look the units up in your own systems, and forget them by ID"
@@ -215,7 +221,7 @@ class Erasure:
                     yield f"{name} is the journal of an unfinished evidence forget; run that command again"
 
     def _notes(self, *, dry_run: bool) -> Iterator[str]:
-        if short := sorted(each for each in self._named if len(each) < SHORTEST):
+        if short := sorted(identifier for identifier in self._requested_ids if len(identifier) < SHORTEST):
             yield (
                 f"IDs of under {SHORTEST} characters, such as {short[0]}, are not searched in the texts and numbers of "
                 "other units' records."
@@ -225,7 +231,7 @@ class Erasure:
             return
 
         in_attributes = [mention for mention in sorted(self._result.rows.erased) if mention.column == "attributes"]
-        for identifier, _, name in in_attributes[:_MOST_HINTS]:
+        for identifier, _, name in in_attributes[:_MAX_HINTS]:
             value = identifier if dry_run else self._pseudonym(identifier)
             yield (
                 f"Other units name {identifier} in their attribute {name}; they stay, with a pseudonym in its place. "
@@ -240,7 +246,7 @@ class Erasure:
             )
 
 
-def _explain(mention: Mention) -> str:
+def _explain_remaining(mention: Mention) -> str:
     identifier, column, name = mention
     if column == "unit_id":
         return f"the ID of the unit {name} contains {identifier}; if it is the same person, forget that unit too"

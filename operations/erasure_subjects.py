@@ -1,4 +1,4 @@
-"""Finds the units that a request to forget is about: those that have an attribute, such as a customer's ID."""
+"""Finds the units to forget by an attribute, such as a customer's ID."""
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
@@ -25,7 +25,7 @@ SELECT DISTINCT unit_id, value FROM attributes SEMI JOIN wanted USING (key, valu
 """
 # Unjoined records of formats 1 and 2 have their attributes only in the raw text.
 _RAW_RECORDS: Final = "SELECT unit_id, value FROM unjoined WHERE kind IS NULL"
-_AT_ONCE: Final = 10_000
+_FETCH_ROWS: Final = 10_000
 
 
 def units_with(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, str]]:
@@ -37,7 +37,7 @@ def units_with(lake: str, attributes: Collection[Attribute]) -> set[tuple[str, s
         connection.register("wanted", pa.table([*zip(*attributes, strict=True)], names=["key", "value"]))
         units = set(connection.execute(_UNITS).fetchall())
         connection.execute(_RAW_RECORDS)
-        while records := connection.fetchmany(_AT_ONCE):
+        while records := connection.fetchmany(_FETCH_ROWS):
             for unit, text in records:
                 units.update((unit, value) for name, value in _attributes_in(text) if (name, value) in attributes)
         return units

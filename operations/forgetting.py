@@ -1,4 +1,4 @@
-"""What `evidence forget` needs of Kafka: waiting for workers, and naming the copies outside of the lake."""
+"""Handles data outside the lake: waits for records that are still in Kafka, and lists the copies that remain."""
 
 import shlex
 import time
@@ -26,32 +26,32 @@ from sinks.exports import exported_to
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
 
-_PATIENCE_S: Final = 60.0  # without a new checkpoint; partitions may just go to another worker
-_RELAY_PATIENCE_S: Final = 15.0  # without progress; a relay commits every two seconds
-_PAUSE_S: Final = 0.5
+_WORKER_TIMEOUT_S: Final = 60.0  # without a new checkpoint; long enough for a rebalance
+_RELAY_TIMEOUT_S: Final = 15.0  # without progress; a relay commits every two seconds
+_POLL_INTERVAL_S: Final = 0.5
 
 
 class Copies(msgspec.Struct, frozen=True):
-    """A place outside of the lake's reach."""
+    """A place outside the lake that may still have the forgotten units."""
 
     place: str
     what_to_do: str
 
 
 def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> str:
-    """Wait until the lake has all records that are published now. Return why it does not, or an empty text.
+    """Wait until the lake has all records published so far. Return an empty string, or the reason for giving up.
 
-    `progress` is called with the number of partitions that are read, and of all.
+    `progress` is called with the number of finished partitions, and the total.
     """
     try:
-        relay_trouble = _await_relays(settings)
+        relay_problem = _await_relays(settings)
         ends = topic_offsets(settings)
     except KafkaError as error:
         return f"{error}, and run this again: workers may still read records of the units"
 
     storage = open_storage(settings.lake)
     partitions = max(topic.partitions for topic in ends.values())
-    patience_s = _PATIENCE_S + 2 * settings.checkpoint_interval / 1_000_000
+    timeout_s = _WORKER_TIMEOUT_S + 2 * settings.checkpoint_interval / 1_000_000
     manifests: list[Manifest] = []
     changed_at = time.monotonic()
     while True:
@@ -63,15 +63,15 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
         unread = unread_partitions(manifests, ends)
         progress(partitions - len(unread), partitions)
         if not unread:
-            return relay_trouble
-        if time.monotonic() - changed_at >= patience_s:
+            return relay_problem
+        if time.monotonic() - changed_at >= timeout_s:
             where = f"partition{'s' * (len(unread) > 1)} {', '.join(map(str, unread))}"
             return f"no worker reads {where}, which may have more of the units: start one, then run this again"
-        time.sleep(_PAUSE_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def source_topics(settings: Settings) -> list[str]:
-    """Return the topics that relays have read, and those of the source files here."""
+    """Return the topics that relays have read, and the topics of the local source files."""
     definitions, _ = check_sources(source_texts(settings), settings.topics)
     topics = {topic for definition in definitions.values() for topic in definition.topics}
     topics.update((read_relay_losses(open_storage(settings.lake)) or RelayLosses()).sources)
@@ -79,12 +79,12 @@ def source_topics(settings: Settings) -> list[str]:
 
 
 def _await_relays(settings: Settings) -> str:
-    """Wait until relays have published what their sources have now. Return why they have not, or an empty text."""
+    """Wait until relays have caught up with their sources. Return an empty string, or the reason for giving up."""
     began = Clock().now()
     admin = await_brokers(settings.librdkafka())
     behind: dict[str, int] = {}
     changed_at = time.monotonic()
-    while time.monotonic() - changed_at < _RELAY_PATIENCE_S:
+    while time.monotonic() - changed_at < _RELAY_TIMEOUT_S:
         try:
             relayed = read_relay_progress(admin, settings, Clock().now())
         except NotPermitted as error:
@@ -96,31 +96,33 @@ def _await_relays(settings: Settings) -> str:
         if marks != behind:
             behind = marks
             changed_at = time.monotonic()
-        time.sleep(_PAUSE_S)
+        time.sleep(_POLL_INTERVAL_S)
     return f"no relay reads {', '.join(behind)}, which may have more of the units: start one, then run this again"
 
 
 def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOffsets]) -> list[int]:
     """Return the partitions whose manifests do not reach the ends of the topics."""
-    partitions = partition_states({each.partition: each for each in manifests}, ends, now=0, checkpoint_interval=0)
-    return [each.number for each in partitions if any(each.lag.values())]
+    partitions = partition_states(
+        {manifest.partition: manifest for manifest in manifests}, ends, now=0, checkpoint_interval=0
+    )
+    return [partition.number for partition in partitions if any(partition.lag.values())]
 
 
 def copies_outside(settings: Settings, metrics: Iterable[Metric], topics: Mapping[str, Topic]) -> Iterator[Copies]:
-    """Yield the places outside of the lake that may have copies; `topics` are those that could be read, by name."""
+    """Yield the places outside the lake that may have copies. `topics` lacks any topic that could not be described."""
     letters = [topic + DLQ_SUFFIX for topic in settings.topics]
-    for what, names, until_then in (
+    for content, names, until_then in (
         ("records", settings.topics, "until then, a new lake reads them"),
         ("dead letters", letters, "evidence dlq replay skips them"),
     ):
-        kept = [topics[name].retention_ms for name in names if name in topics]
-        if len(kept) < len(names):
+        retentions_ms = [topics[name].retention_ms for name in names if name in topics]
+        if len(retentions_ms) < len(names):
             remedy = "they expire as retention.ms says"
-        elif None in kept:
+        elif None in retentions_ms:
             remedy = "some topics keep them forever: run kafka-delete-records"
         else:
-            remedy = f"they expire after {duration(1_000 * max(filter(None, kept), default=0))}"
-        yield Copies(f"{what} in {', '.join(names)}", f"{remedy}; {until_then}")
+            remedy = f"they expire after {duration(1_000 * max(filter(None, retentions_ms), default=0))}"
+        yield Copies(f"{content} in {', '.join(names)}", f"{remedy}; {until_then}")
     storage = open_storage(settings.lake)
     if sources := source_topics(settings):
         remedy = "ask their owners to delete them; until then, a relay into a new lake reads them"

@@ -30,17 +30,17 @@ class ReadoutInputs:
     state: Hashable
     """Its flag file, signals and gate results, and the lake's deletions and gaps."""
     records: Mapping[Hashable, int]
-    """How many there are of each sort, about."""
+    """Approximate record counts; see `_count_records`."""
 
     def outdate(self, used: "ReadoutInputs | None") -> bool:
-        """Return whether a readout of earlier inputs should be computed again."""
+        """Return whether these inputs outdate a readout that was computed from `used`."""
         if used is None or self.state != used.state or self.at - used.at >= HOUR:
             return True
-        return any(count > used.records.get(sort, 0) * (1 + GROWTH) for sort, count in self.records.items())
+        return any(count > used.records.get(category, 0) * (1 + GROWTH) for category, count in self.records.items())
 
 
 class InputsReader:
-    """Follows a lake for a long-running process, and keeps that process's cache to the lake's current files."""
+    """Reads the inputs for a long-running process, and evicts the lake's deleted files from that process's cache."""
 
     def __init__(self, lake: str) -> None:
         self._lake = lake
@@ -74,7 +74,7 @@ class InputsReader:
 
 
 def _count_records(manifests: Sequence[Manifest]) -> defaultdict[str | None, Counter[Hashable]]:
-    """Return by flag the offsets that each version of its file spans in each topic; under None, the lake's fates."""
+    """Count by flag the offsets that each contract version spans in each topic. The key None has the totals by fate."""
     counts = defaultdict[str | None, Counter[Hashable]](Counter)
     for manifest in manifests:
         for fate, count in manifest.totals.items():

@@ -1,1 +1,5 @@
-"""The lake: storage, manifests, Parquet tables, DuckDB views."""
+"""The lake: storage, file formats, commits, snapshots and maintenance.
+
+Start with `committing/manifest.py`, which describes the state of a partition. Readers find their files through
+`snapshot.py`.
+"""

@@ -1,4 +1,4 @@
-"""The places to which a lake's results were exported, so that `evidence forget` can name them."""
+"""The destinations to which a lake's results were exported, so that `evidence forget` can list them."""
 
 import hashlib
 from typing import Final
@@ -8,9 +8,9 @@ from sinks.storage import Storage
 _DIRECTORY: Final = "exports"
 
 
-def note_export(storage: Storage, place: str) -> None:
+def note_export(storage: Storage, destination: str) -> None:
     """Remember an absolute path or URL. Raises StorageUnavailable, also if the lake is read-only."""
-    text = place.encode(errors="backslashreplace")
+    text = destination.encode(errors="backslashreplace")
     name = f"{_DIRECTORY}/{hashlib.sha256(text).hexdigest()[:16]}.txt"
     if not storage.exists(name):
         storage.create_once(name, text)

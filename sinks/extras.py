@@ -13,20 +13,20 @@ _NAME: Final = "evidence-pipeline"
 
 
 def remedy(extra: str) -> str:
-    """Return the end of an error: the command that adds an extra to this installation."""
-    return f"run: {shlex.join(_command(extra, Path(sys.prefix)))}"
+    """Return the fix for an error message: the command that adds an extra to this installation."""
+    return f"run: {shlex.join(_install_command(extra, Path(sys.prefix)))}"
 
 
-def _command(extra: str, environment: Path) -> list[str]:
+def _install_command(extra: str, environment: Path) -> list[str]:
     receipt = environment / "uv-receipt.toml"
     if receipt.exists():  # uv replaces the environment, so the extras that it has must be named again
         tool = tomllib.loads(receipt.read_text(encoding="utf-8"))["tool"]["requirements"][0]
         extras = ",".join(sorted({extra, *tool.get("extras", ())}))
-        return ["uv", "tool", "install", f"{_NAME}[{extras}]{_source()}"]
+        return ["uv", "tool", "install", f"{_NAME}[{extras}]{_install_source()}"]
 
     requirement = f"{_NAME}[{extra}]"
     if environment.resolve().parent.name.startswith("archive-v"):  # uv's cache
-        return ["uvx", "--from", requirement + _source(), "evidence", *sys.argv[1:2]]
+        return ["uvx", "--from", requirement + _install_source(), "evidence", *sys.argv[1:2]]
 
     # These installers keep the installed version, and add only the dependencies of the extra.
     if (environment / "pipx_metadata.json").exists():
@@ -36,7 +36,7 @@ def _command(extra: str, environment: Path) -> list[str]:
     return [sys.executable, "-m", "pip", "install", requirement]
 
 
-def _source() -> str:
+def _install_source() -> str:
     """Return where this program was installed from, as the end of a requirement; empty for a package index."""
     try:
         origin = json.loads(distribution(_NAME).read_text("direct_url.json") or "{}")

@@ -15,13 +15,13 @@ class ImportFindings(msgspec.Struct, frozen=True):
     """What keeps an imported test from being decided. Each text is a whole sentence."""
 
     open_questions: Sequence[str] = ()
-    """The figures rest on guesses about these, so they get neither a verdict nor a recommendation."""
+    """The figures rest on guessed answers to these questions, so there is no verdict and no recommendation."""
     unused_columns: Sequence[str] = ()
     """Columns that differ between the variations, and that nothing reads. No variation is expanded."""
     commands: Sequence[str] = ()
-    """Each gives one answer to the first of them."""
+    """Import commands, one for each possible answer to the first finding."""
     single_look: bool = False
-    """Whether the test gets a final analysis. After an import of further rows, the look is no single one."""
+    """Whether the test gets a final analysis. Importing further rows is a second look at the data, which ends that."""
 
 
 class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,14 +56,14 @@ def write_import(storage: Storage, record: ImportRecord) -> None:
 
 
 def import_findings(storage: Storage, flag_key: str) -> ImportFindings | None:
-    """Return what the imports of a flag left open; None unless its data comes from files, and so gains no units."""
+    """Return what the imports of a flag left open; None if it was not imported. An imported test gains no units."""
     records = [record for record in read_imports(storage) if flag_key in record.flags]
     parts = {frozenset(record.files.values()): record.findings for record in records}.values()  # each file's newest
     if not parts:
         return None
-    return ImportFindings(
-        [*dict.fromkeys(text for part in parts for text in part.open_questions)],
-        [*dict.fromkeys(text for part in parts for text in part.unused_columns)],
-        [*dict.fromkeys(text for part in parts for text in part.commands)],
-        [part.single_look for part in parts] == [True],
-    )
+
+    questions = dict.fromkeys(text for part in parts for text in part.open_questions)
+    unused_columns = dict.fromkeys(text for part in parts for text in part.unused_columns)
+    commands = dict.fromkeys(text for part in parts for text in part.commands)
+    single_look = [part.single_look for part in parts] == [True]
+    return ImportFindings([*questions], [*unused_columns], [*commands], single_look)

@@ -19,12 +19,12 @@ class RelayLetter(msgspec.Struct, frozen=True):
     partition: int
     offset: int
     timestamp: int
-    """The record's own, in ms. It tells the record from one at the same offset of a recreated topic."""
+    """The record's timestamp, in ms. It distinguishes records at the same offset of a recreated topic."""
     reason: str
     lost: tuple[LostEvent, ...] = (LostEvent(),)
-    """The letters of version 0.3.0 do not say this, and so may concern any flag."""
+    """The events that the record would have become. Letters of version 0.3.0 lack this, and may concern any flag."""
     records: int = 1
-    """More if they expired unread."""
+    """How many records the letter represents, such as a range that expired unread."""
 
     @property
     def position(self) -> str:
@@ -35,7 +35,7 @@ class RelayLosses(msgspec.Struct, frozen=True):
     """The dead letters that wait for a retry."""
 
     letters: Sequence[RelayLetter] = ()
-    """Each stands for all of one topic, reason, loss and hour."""
+    """Dead letters, grouped by topic, reason, lost event and hour."""
     retried: dict[int, int] = {}
     """By partition of the dead-letter topic: the first offset that is counted."""
     ends: dict[int, int] = {}
@@ -44,7 +44,7 @@ class RelayLosses(msgspec.Struct, frozen=True):
 
 
 def merge_letters(letters: Iterable[RelayLetter], key: Callable[[RelayLetter], object]) -> list[RelayLetter]:
-    """Return the newest letter with each key, standing for the records of all."""
+    """Group letters by `key`. Return the newest letter of each group, with the group's total number of records."""
     groups: dict[object, RelayLetter] = {}
     for letter in letters:
         group = groups.get(key(letter)) or msgspec.structs.replace(letter, records=0)

@@ -1,4 +1,4 @@
-"""Selects the contracts and files that a query reads: those that the newest manifests name, of all flags or of one."""
+"""Selects from the newest manifests the contracts and files that a query reads, for all flags or for one flag."""
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ _MARGIN: Final = DAY
 
 _FATES_WITH_ROWS: Final = ("joined", "unjoined.", "refused.", "by_unit")
 
-_MOST_LISTINGS: Final = 200
+_MAX_LISTINGS: Final = 200
 """With more directories than this, one listing of all tables takes fewer requests."""
 
 
@@ -39,10 +39,10 @@ class Snapshot:
     contracts: Sequence[Contract]
     """The newest version of each flag is last."""
     files: Sequence[FileRef]
-    """Table files. Only those that are committed but not published yet have `staged`, and are read from there."""
+    """Table files. A file that is committed but not yet published has `staged`, and is read under that name."""
     segments: Sequence[tuple[Manifest, SegmentRef]]
     missing: Sequence[str]
-    """The table files among them that do not exist."""
+    """The names of the `files` that do not exist."""
     unaccounted: int
     """The number of records, of all flags, by which the manifests' totals differ from the rows of their files."""
 
@@ -60,7 +60,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The table files that a question needs which is about records alone, not about metrics."""
+    """Selects table files for a query that needs only records, and no metrics."""
 
     tables: Collection[str]
     flag: str | None = None
@@ -72,8 +72,8 @@ class Selection:
 def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0, since: int = 0) -> Snapshot:
     """Return the current snapshot of a flag, or of all flags. Opens no table file and no segment.
 
-    `longest_window` (µs) is that of metrics which the lake's contracts do not have. Raises UnknownFlag, DamagedFile
-    if a segment of the flag is missing, or FilesReplaced.
+    `longest_window` (µs) is the longest window of any metrics that are not in the lake's contracts. Raises UnknownFlag,
+    FilesReplaced, or DamagedFile if a segment of the flag is missing.
     """
     manifests = newest_manifests(storage)
     contracts = stored_contracts(storage, manifests, flag)
@@ -101,20 +101,28 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
 
 
 def snapshot_of_unit(storage: Storage, unit: str) -> Snapshot:
-    """Return a snapshot of the files that may have records of a unit: those of its partition, and all refused ones."""
+    """Return a snapshot of the files that may have records of a unit: its partition's files, and all of `refused`."""
     manifests = newest_manifests(storage)
     logs = [log for manifest in manifests for log in manifest.logs()]
-    counts = {log.generation: log.partition + 1 for log in sorted(logs, key=lambda log: log.partition)}
-    counts |= {each.generation: topic.partitions for each in manifests for topic in each.topics.values()}
-    places = {(generation, int(murmur2_partition([unit], count)[0])) for generation, count in counts.items()}
+    partition_counts = {log.generation: log.partition + 1 for log in sorted(logs, key=lambda log: log.partition)}
+    partition_counts |= {
+        manifest.generation: topic.partitions for manifest in manifests for topic in manifest.topics.values()
+    }
+    unit_partitions = {
+        (generation, int(murmur2_partition([unit], count)[0])) for generation, count in partition_counts.items()
+    }
 
     # After a move to fewer partitions, a manifest also has the logs and files of partitions that are gone.
-    own = [each for each in manifests if any((log.generation, log.partition) in places for log in each.logs())]
-    others = [manifest for manifest in manifests if all(manifest is not each for each in own)]
-    files = _as_files(_list_files(storage, own))
+    owners = [
+        manifest
+        for manifest in manifests
+        if any((log.generation, log.partition) in unit_partitions for log in manifest.logs())
+    ]
+    others = [manifest for manifest in manifests if all(manifest is not owner for owner in owners)]
+    files = _as_files(_list_files(storage, owners))
     files += _as_files(_list_files(storage, others).filter(pc.field("table") == "refused"))
     files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
-    segments = [(manifest, segment) for manifest in own for segment in manifest.segments]
+    segments = [(manifest, segment) for manifest in owners for segment in manifest.segments]
     return Snapshot(None, manifests, stored_contracts(storage, manifests), files, segments, missing, 0)
 
 
@@ -131,10 +139,12 @@ def select_tables(storage: Storage, selection: Selection) -> Snapshot:
 
 
 def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str]:
-    """Return those of the flags that may have events since a time in µs, by the manifests alone."""
+    """Return the `flags` that may have events since a time in µs. Reads only the manifests."""
     manifests = newest_manifests(storage)
     recent = _list_files(storage, manifests).filter(_is_since(since) & (pc.field("table") != "unit_events"))
-    tags = {tag for listed in recent["flag_tags"].unique().to_pylist() for tag in (listed or ANY_FLAG).split()}
+    tags = set[str]()
+    for file_tags in recent["flag_tags"].unique().to_pylist():
+        tags.update((file_tags or ANY_FLAG).split())
     for manifest in manifests:
         for segment in manifest.segments:
             tags.update(flag_tag(flag) for flag, latest in segment.flags.items() if latest >= since)
@@ -180,20 +190,20 @@ def _as_files(listed: pa.Table) -> list[FileRef]:
 
 
 def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], window: int) -> list[FileRef]:
-    """Return the files with rows of a flag, and those with records that name no flag from the time that it ran."""
-    is_own = _may_have(flag) & (pc.field("table") != "unit_events")
-    own = _as_files(listed.filter(is_own))
+    """Return the files with rows of a flag, and the files with flagless records from the time that the flag ran."""
+    has_flag = _may_have(flag) & (pc.field("table") != "unit_events")
+    flag_files = _as_files(listed.filter(has_flag))
 
-    times = [day_of(file) + offset for file in own for offset in (0, DAY)]
+    times = [day_of(file) + offset for file in flag_files for offset in (0, DAY)]
     for segment in segments:
         times += [segment.min_event_time, segment.flags[flag]]
     if not times:
-        return own
+        return flag_files
     since = min(times) - _MARGIN
     until = max(times) + window + _MARGIN
 
-    without_flag = _as_files(listed.filter(~is_own & _may_have(None)))
-    return own + [file for file in without_flag if _may_overlap(file, since, until)]
+    without_flag = _as_files(listed.filter(~has_flag & _may_have(None)))
+    return flag_files + [file for file in without_flag if _may_overlap(file, since, until)]
 
 
 def _may_overlap(file: FileRef, since: int, until: int) -> bool:
@@ -206,7 +216,7 @@ def _may_overlap(file: FileRef, since: int, until: int) -> bool:
 
 def _list_existing(storage: Storage, files: Iterable[FileRef]) -> frozenset[str]:
     directories = {file.name.rpartition("/")[0] for file in files}
-    if len(directories) > _MOST_LISTINGS:
+    if len(directories) > _MAX_LISTINGS:
         directories = {"tables"}
     return frozenset(storage.list("segments", *directories))
 

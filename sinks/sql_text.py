@@ -1,4 +1,4 @@
-"""Names, texts, and the columns of Arrow schemas as DuckDB's SQL has them, whatever is in them."""
+"""Writes identifiers, strings and Arrow schemas as DuckDB SQL, with all special characters escaped."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -9,50 +9,50 @@ from contracts.columns import TIMESTAMP
 
 
 def quoted(name: str) -> str:
-    """Return the name as SQL has it."""
+    """Return the name as a quoted SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def literal(text: str) -> str:
-    """Return the text as a string of SQL."""
+    """Return the text as a SQL string literal."""
     return "'" + text.replace("'", "''") + "'"
 
 
 def texts(values: Iterable[str]) -> str:
-    """Return the texts as a list of SQL."""
+    """Return the strings as a SQL list literal."""
     return f"[{', '.join(map(literal, values))}]::VARCHAR[]"
 
 
 def no_rows(fields: Iterable[pa.Field]) -> str:
     """Return a query with these columns and no rows."""
-    return f"SELECT {', '.join(f'NULL::{_type(f.type)} AS {quoted(f.name)}' for f in fields)} WHERE false"
+    return f"SELECT {', '.join(f'NULL::{_duckdb_type(f.type)} AS {quoted(f.name)}' for f in fields)} WHERE false"
 
 
 def parquet_rows(files: str, fields: Iterable[pa.Field]) -> str:
-    """Return a FROM clause with these columns, and `filename`, of Parquet files of which some may lack columns.
+    """Return a FROM clause that reads these columns and `filename` from Parquet files. Missing columns are null.
 
     `files` is a pattern or a list of names, in SQL. It reads no file before the query needs it, unlike `union_by_name`.
     """
     columns = (
-        f"{literal(f.name)}: {{name: {literal(f.name)}, type: '{_type(f.type)}', default_value: NULL}}" for f in fields
+        f"{literal(f.name)}: {{name: {literal(f.name)}, type: '{_duckdb_type(f.type)}', default_value: NULL}}"
+        for f in fields
     )
     return f"read_parquet({files}, schema = MAP {{{', '.join(columns)}}})"
 
 
 def selected(fields: Iterable[pa.Field], missing: Mapping[str, str]) -> str:
-    """Return the columns as a SELECT has them; `missing` has the values of those that old files lack, in SQL."""
+    """Return a SELECT list of the fields. `missing` has a SQL default for each column that old files lack."""
     names = ((quoted(field.name), missing.get(field.name)) for field in fields)
     return ", ".join(name if value is None else f"coalesce({name}, {value}) AS {name}" for name, value in names)
 
 
-def _type(kind: pa.DataType) -> str:
-    """Return the DuckDB type of an Arrow type of ours."""
+def _duckdb_type(kind: pa.DataType) -> str:
     if pa.types.is_map(kind):
-        return f"MAP({_type(kind.key_type)}, {_type(kind.item_type)})"
+        return f"MAP({_duckdb_type(kind.key_type)}, {_duckdb_type(kind.item_type)})"
     if pa.types.is_list(kind):
-        return f"{_type(kind.value_type)}[]"
+        return f"{_duckdb_type(kind.value_type)}[]"
     if pa.types.is_struct(kind):
-        return f"STRUCT({', '.join(f'{quoted(each.name)} {_type(each.type)}' for each in kind.fields)})"
+        return f"STRUCT({', '.join(f'{quoted(field.name)} {_duckdb_type(field.type)}' for field in kind.fields)})"
     return _TYPES[kind]
 
 

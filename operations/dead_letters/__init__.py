@@ -1,1 +1,1 @@
-"""Reads, corrects and replays dead letters."""
+"""Reads, corrects and replays dead letters. Start with `session.py`, which connects the other modules."""

@@ -19,73 +19,76 @@ from contracts.times import format_time, parse_time
 from contracts.wire_forms import standardized
 from pipeline.decode.envelopes import NO_FLAGS, Broken, Opened, open_envelope
 
-_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
-_CLOUD_EVENT: Final = ("ce_", "content-type")  # headers that describe the envelope, which a corrected record lacks
+_EVENT_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
+_ENVELOPE_HEADERS: Final = ("ce_", "content-type")  # CloudEvents prefixes; a corrected record has no envelope
 
 
 @dataclass(frozen=True, slots=True)
 class Correction:
-    """New names and values for fields of events, and for how long their time is moved."""
+    """Changes to make to records: new field names, new field values, and a shift of the event time."""
 
     fields: Mapping[str, str] = field(default_factory=dict)
-    """By name. Texts as typed, which the worker reads as numbers or booleans where it needs them; empty is absent."""
+    """New values by field, as typed. The worker converts them as needed. An empty value removes the field."""
     shift: int | None = None
-    """µs. 0 says that the time is right."""
+    """Added to the event time, in µs. 0 confirms that the time is right."""
     book: ContractBook = NO_FLAGS
     renames: Mapping[str, str] = field(default_factory=dict)
-    """New names by old ones."""
+    """Maps old field names to new names."""
 
     @classmethod
     def parse(
         cls, assignments: Iterable[str], shift: str | None, book: ContractBook, renames: Iterable[str] = ()
     ) -> Self:
         """Read `flagKey=route`, `-1h` and `user=unitId`; SettingsError for an unknown field or a wrong form."""
-        known = _FIELDS | {metric.field for contract in book for metric in contract.fact_metrics if metric.field}
+        known = _EVENT_FIELDS | {metric.field for contract in book for metric in contract.fact_metrics if metric.field}
         fields = {}
         for assignment in assignments:
             name, equals, value = assignment.partition("=")
             if not equals:
                 raise SettingsError(f"--set {assignment[:80]!r} has no value; write it as --set flagKey=route")
-            fields[_checked("--set", name, known)] = value
+            fields[_validate_field("--set", name, known)] = value
 
         names = {}
         for rename in renames:
             old, _, new = rename.rpartition("=")
             if not old or not new:
                 raise SettingsError(f"--rename {rename[:80]!r} needs two names; write --rename conversationId=unitId")
-            names[old] = _checked("--rename", new, known)
+            names[old] = _validate_field("--rename", new, known)
         return cls(fields, None if shift is None else _parse_shift(shift), book, names)
 
     def __bool__(self) -> bool:
         return bool(self.fields or self.shift or self.renames)
 
     def as_json(self) -> dict[str, Any]:
-        """Return what is changed, as headers and the ledger keep it."""
+        """Return the changes in the form that headers and the ledger store."""
         shift = {"shift": f"{self.shift / 1_000_000:+g}s"} if self.shift else {}
         changes = {"rename": dict(self.renames), "set": dict(self.fields)}
         return {name: change for name, change in changes.items() if change} | shift
 
     def concerns(self, letter: DeadLetter, kind: Kind) -> bool:
-        """Return whether a record has a field that is renamed; without any, all records are concerned."""
+        """Return whether a record has a field to rename. A correction without renames applies to all records."""
         if not self.renames:
             return True
-        opened = self._open(letter, kind)
+        opened = self._unwrap(letter, kind)
         return opened is not None and not self.renames.keys().isdisjoint(opened[0])
 
     def applied(self, letter: DeadLetter, kind: Kind) -> DeadLetter:
-        """Return the letter with a corrected record, out of its envelope; the same if it holds no JSON object."""
-        opened = self._open(letter, kind)
+        """Return the letter with its record unwrapped and corrected; unchanged if the record is not a JSON object."""
+        opened = self._unwrap(letter, kind)
         if opened is None:
             return letter
+
         event, envelope = opened
         if envelope.event_id is not None and not standardized(kind, event)[0].get("eventId"):
             event["eventId"] = envelope.event_id
+
         changes = {new: event.pop(old) for old, new in self.renames.items() if old in event} | dict(self.fields)
         event = {name: value for name, value in event.items() if not _is_other_spelling(kind, name, value, changes)}
         event |= changes
         if self.shift or envelope.time is not None:
-            event["timestamp"] = self._time(event, kind, letter, envelope)
-        headers = [header for header in letter.original_headers if not header[0].startswith(_CLOUD_EVENT)]
+            event["timestamp"] = self._shifted_time(event, kind, letter, envelope)
+
+        headers = [header for header in letter.original_headers if not header[0].startswith(_ENVELOPE_HEADERS)]
         changed = json.dumps(self.as_json(), ensure_ascii=False).encode()
         return replace(
             letter,
@@ -94,14 +97,14 @@ class Correction:
         )
 
     def old_values(self, letter: DeadLetter, kind: Kind) -> dict[str, str]:
-        """Return what the worker reads in each field that is set, as JSON; `null` if the record lacks it."""
-        opened = self._open(letter, kind)
+        """Return the current value of each field that would be set, as JSON; `null` if the record lacks it."""
+        opened = self._unwrap(letter, kind)
         if opened is None:
             return {}
         fields = opened[0] | standardized(kind, opened[0])[0]
         return {name: to_json(fields.get(name), inf_nan_mode="strings").decode() for name in self.fields}
 
-    def _open(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], Opened] | None:
+    def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], Opened] | None:
         """Return the fields of a record and its envelope; None if there is nothing to correct."""
         if not self or letter.value is None or letter.cut is not None:
             return None
@@ -112,15 +115,15 @@ class Correction:
                 return event, envelope
         return None
 
-    def _time(self, event: Mapping[str, Any], kind: Kind, letter: DeadLetter, envelope: Opened) -> object:
-        """Return the time that counts, moved; the same value if it is none."""
-        copied = [
+    def _shifted_time(self, event: Mapping[str, Any], kind: Kind, letter: DeadLetter, envelope: Opened) -> object:
+        """Return the record's event time plus the shift. A value that is not a time is returned unchanged."""
+        header_times = [
             (value or b"").decode(errors="replace")
             for name, value in letter.original_headers
             if name == TIMESTAMP_HEADER
         ]
-        own = standardized(kind, event)[0].get("timestamp")
-        time = own or envelope.time or (copied[-1] if copied else format_time(letter.timestamp_us))
+        body_time = standardized(kind, event)[0].get("timestamp")
+        time = body_time or envelope.time or (header_times[-1] if header_times else format_time(letter.timestamp_us))
         try:
             return format_time(parse_time(str(time)) + (self.shift or 0), "microseconds")
         except ValueError:
@@ -130,18 +133,18 @@ class Correction:
 UNCHANGED: Final = Correction()
 
 
-def _checked(option: str, name: str, known: Collection[str]) -> str:
+def _validate_field(option: str, name: str, known: Collection[str]) -> str:
     """Return the name of a field of events; SettingsError for any other."""
     if name not in known:
-        alike = get_close_matches(name, known, n=1, cutoff=0.5)
-        instead = f"did you mean {alike[0]}?" if alike else "docs/publishing.md lists them"
-        raise SettingsError(f"{option} {name[:80]!r} is not a field of events; {instead}")
+        similar = get_close_matches(name, known, n=1, cutoff=0.5)
+        hint = f"did you mean {similar[0]}?" if similar else "docs/publishing.md lists them"
+        raise SettingsError(f"{option} {name[:80]!r} is not a field of events; {hint}")
     return name
 
 
 def _is_other_spelling(kind: Kind, name: str, value: Any, changed: Collection[str]) -> bool:  # noqa: ANN401 - any JSON
-    """Return whether the worker reads a field as one that is changed, such as `flag_key` as `flagKey`."""
-    if name in _FIELDS or name in changed:
+    """Return whether a field is an alias of a changed field, as `flag_key` is of `flagKey`."""
+    if name in _EVENT_FIELDS or name in changed:
         return False
     alone = standardized(kind, {name: value})[0]
     defaults = standardized(kind, {})[0]

@@ -1,7 +1,7 @@
 """Decides for each dead letter whether its record is published again, and if not, why.
 
 A record is sent only if the lake does not have its event, and the worker's own code would accept it now. So no record
-counts twice, none that was deleted returns, and none is refused again.
+counts twice, no deleted record returns, and no record is refused again.
 """
 
 from collections.abc import Mapping, Sequence
@@ -58,15 +58,15 @@ MEANINGS: Final[Mapping[Code, str]] = {
 DONE: Final[frozenset[Code]] = frozenset({"send", "sent", "joined", "late", "removed", "superseded"})
 """Decisions that leave nothing to fix."""
 
-_NEARLY: Final = 2  # minutes between an event and its publication
+_PUBLISH_DELAY_MINUTES: Final = 2  # a clock error this close to whole hours is rounded to them
 
-_RULES: Final = Path(__file__).with_name("decisions.sql").read_text(encoding="utf-8")
-_SETTLED: Final[tuple[Code, ...]] = ("joined", "removed", "superseded", "undecided")
-_STORED: Final[tuple[Code, ...]] = ("late", "unjoined")  # fates of events that the lake has outside of facts
+_FATES_QUERY: Final = Path(__file__).with_name("decisions.sql").read_text(encoding="utf-8")
+_NEVER_SENT_FATES: Final[tuple[Code, ...]] = ("joined", "removed", "superseded", "undecided")
+_UNJOINED_FATES: Final[tuple[Code, ...]] = ("late", "unjoined")  # the lake has these events, but in no fact
 
 
-class _Event(NamedTuple):
-    """What the worker would make of a valid record."""
+class _ValidEvent(NamedTuple):
+    """A record that the worker would accept."""
 
     partition: int
     time: int
@@ -84,17 +84,17 @@ class ReplayDecision(NamedTuple):
 
 
 class ReplayJudge:
-    """Decides about dead letters by the flag files in force and by what the lake has."""
+    """Decides which dead letters to replay, by the current flag files and the content of the lake."""
 
     def __init__(
         self, settings: Settings, contracts: ContractBook, partitions: int, correction: Correction = UNCHANGED
     ) -> None:
-        """Read the lake's manifests; LakeError if there is no lake. `partitions` is the number of each topic.
+        """Read the lake's manifests. Raises LakeError if there is no lake. `partitions` is the count per topic.
 
-        The letters have `correction` already.
+        The caller applies `correction` to the letters before it calls `decide`.
         """
         self.replaced: list[DeadLetter] = []
-        """Letters whose unjoined row has to go once their corrected record is sent, or else both would count."""
+        """Letters whose unjoined row must be deleted once their corrected record is sent, or both would count."""
         self._correction = correction
         self._lake = settings.lake
         self._kinds = letter_kinds(settings)
@@ -115,19 +115,19 @@ class ReplayJudge:
             decision = ReplayDecision("sent")
             if letter.origin not in sent:
                 decision = self._decide_by_lake(letter, fate) or self._decide_by_content(letter, events[number], now)
-            if fate in _STORED and decision.code in {"send", "sent"}:
+            if fate in _UNJOINED_FATES and decision.code in {"send", "sent"}:
                 self.replaced.append(letter)
             decisions.append(decision)
         return decisions
 
     def _decide_by_lake(self, letter: DeadLetter, fate: str) -> ReplayDecision | None:
-        if fate in _SETTLED or (fate in _STORED and not self._correction):
+        if fate in _NEVER_SENT_FATES or (fate in _UNJOINED_FATES and not self._correction):
             return ReplayDecision(fate)
         if self._mentions_forgotten(letter):
             return ReplayDecision("removed")
         return None
 
-    def _decide_by_content(self, letter: DeadLetter, event: _Event | Refusal, now: int) -> ReplayDecision:
+    def _decide_by_content(self, letter: DeadLetter, event: _ValidEvent | Refusal, now: int) -> ReplayDecision:
         if letter.cut is not None:
             return ReplayDecision("truncated")
         if isinstance(event, Refusal):
@@ -138,7 +138,7 @@ class ReplayJudge:
         # A time that was too far in the future is still wrong when it has passed.
         was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
         if was_ahead or event.time - now > self._max_future:
-            return ReplayDecision("clock", _shift(event.time - letter.timestamp_us))
+            return ReplayDecision("clock", _suggest_shift(event.time - letter.timestamp_us))
         return ReplayDecision("send", partition=event.partition)
 
     def _mentions_forgotten(self, letter: DeadLetter) -> bool:
@@ -149,22 +149,24 @@ class ReplayJudge:
         parts = (letter.key, letter.value, *(value for _, value in letter.original_headers))
         texts = [part.decode(errors="replace") for part in parts if part]
         return any(
-            published <= self._suppression.cutoff(each).record_time for text in texts for each in possible_ids(text)
+            published <= self._suppression.cutoff(candidate).record_time
+            for text in texts
+            for candidate in possible_ids(text)
         )
 
     def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
         positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION}
 
-        def ask(connection: duckdb.DuckDBPyConnection) -> list[str]:
+        def query_fates(connection: duckdb.DuckDBPyConnection) -> list[str]:
             connection.register("letters", pa.table({"number": range(len(letters)), **positions}))
-            return [fate for (fate,) in connection.execute(_RULES).fetchall()]
+            return [fate for (fate,) in connection.execute(_FATES_QUERY).fetchall()]
 
-        with reading(self._lake, ask, flag_views=False) as fates:
+        with reading(self._lake, query_fates, flag_views=False) as fates:
             return fates
 
-    def _decode(self, letters: Sequence[DeadLetter], now: int) -> dict[int, _Event | Refusal]:
-        """Return what the worker would make of each letter's record now, by the letter's number."""
-        results: dict[int, _Event | Refusal] = {}
+    def _decode(self, letters: Sequence[DeadLetter], now: int) -> dict[int, _ValidEvent | Refusal]:
+        """Decode each letter's record as a worker would now. Return the results by the letter's index."""
+        results: dict[int, _ValidEvent | Refusal] = {}
         for topic, kind in self._kinds.items():
             records = [
                 Record(number, _published_at(letter) // 1_000, 0, letter.key, letter.value, replay_headers(letter))
@@ -177,28 +179,34 @@ class ReplayJudge:
             for events in (decoded.events, decoded.unit_events):
                 partitions = murmur2_partition(events["unit_id"], self._partitions)
                 are_deleted = self._suppression.are_forgotten(events) | self._suppression.are_expired(events)
-                valid = map(_Event, partitions.tolist(), times(events["event_time"]).tolist(), are_deleted.tolist())
+                valid = map(
+                    _ValidEvent, partitions.tolist(), times(events["event_time"]).tolist(), are_deleted.tolist()
+                )
                 results.update(zip(events["offset"].to_pylist(), valid, strict=True))
         return results
 
 
 def replay_headers(letter: DeadLetter) -> list[Header]:
-    """Return the headers for publishing the record again: its own, its event time, and the place of the original."""
-    own = [header for header in letter.original_headers if header[0] != ORIGIN_HEADER]
-    if not any(name == TIMESTAMP_HEADER for name, _ in own):
-        own.append((TIMESTAMP_HEADER, format_time(letter.timestamp_us).encode()))
+    """Return the headers of a replayed record: its original headers, its event time, and its original position."""
+    headers = [header for header in letter.original_headers if header[0] != ORIGIN_HEADER]
+    if not any(name == TIMESTAMP_HEADER for name, _ in headers):
+        headers.append((TIMESTAMP_HEADER, format_time(letter.timestamp_us).encode()))
     return [
-        *own,
+        *headers,
         (REPLAY_COUNT_HEADER, str(letter.replay_count + 1).encode()),
         (REPLAYED_HEADER, letter.origin.encode()),
     ]
 
 
-def _shift(ahead: int) -> str:
-    """Return the option for a clock that is about so far ahead, in µs; most are off by whole hours."""
+def _suggest_shift(ahead: int) -> str:
+    """Return the option that corrects a clock which is `ahead` µs fast. Most wrong clocks are off by whole hours."""
     minutes = max(1, round(ahead / 60_000_000))
     hours = round(minutes / 60)
-    return f"--shift -{hours}h" if hours and abs(minutes - 60 * hours) <= _NEARLY else f"--shift -{minutes}m"
+    return (
+        f"--shift -{hours}h"
+        if hours and abs(minutes - 60 * hours) <= _PUBLISH_DELAY_MINUTES
+        else f"--shift -{minutes}m"
+    )
 
 
 def _published_at(letter: DeadLetter) -> int:

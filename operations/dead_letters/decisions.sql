@@ -12,12 +12,12 @@ WITH recorded AS (
     UNION ALL
     SELECT number, fate
     FROM letters
-    ASOF JOIN (SELECT *, 'removed' AS fate FROM source.removed UNION ALL SELECT *, 'absent' FROM source.lost) AS gone
-        ON letters.generation = gone.generation
-        AND letters.topic = gone.topic
-        AND letters."partition" = gone."partition"
-        AND letters."offset" >= gone.first_offset
-    WHERE letters."offset" < gone.next_offset
+    ASOF JOIN (SELECT *, 'removed' AS fate FROM source.removed UNION ALL SELECT *, 'absent' FROM source.lost) AS deleted
+        ON letters.generation = deleted.generation
+        AND letters.topic = deleted.topic
+        AND letters."partition" = deleted."partition"
+        AND letters."offset" >= deleted.first_offset
+    WHERE letters."offset" < deleted.next_offset
 )
 
 SELECT

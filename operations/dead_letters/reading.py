@@ -1,4 +1,4 @@
-"""Reads dead letters from their topics: all, or those that a command is about."""
+"""Reads and filters dead letters from their topics."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,7 +25,7 @@ class Filter:
     reasons: Sequence[str] = ()
     flags: Sequence[str] = ()
     origins: Sequence[str] = ()
-    """Where the records are, as `DeadLetter.origin` has it."""
+    """Positions of records, in the format of `DeadLetter.origin`."""
     since: int | None = None
     """µs; when the record was refused."""
     until: int | None = None
@@ -33,7 +33,7 @@ class Filter:
     variations: Sequence[str] = ()
 
     def __post_init__(self) -> None:
-        """Raise SettingsError for reasons and places that cannot exist."""
+        """Raise SettingsError for an unknown reason or a malformed position."""
         for reason in self.reasons:
             if reason not in REASONS:
                 raise SettingsError(f"{reason[:80]!r} is not a reason; the reasons are {', '.join(sorted(REASONS))}")
@@ -84,26 +84,28 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
     *,
     former: Sequence[str] = (),
 ) -> Iterator[DeadLetter]:
-    """Yield the chosen dead letters of these topics; one that was sent twice comes once.
+    """Yield the chosen dead letters of these topics, without duplicates.
 
-    `starts` has the first offset to read by dead-letter topic and partition; without one, nothing of it is read.
-    `progress` is called with the number of records read, and of all. Skips records that this software did not write.
+    `starts` has the first offset to read by dead-letter topic and partition; partitions that it lacks are skipped.
+    `progress` gets the number of records read, and the total. Skips records that this software did not write.
     `former` are the topics of earlier generations, whose letters may be in any partition of old or new topics.
     Raises TopicsUnfit if a dead-letter topic is missing.
     """
     spans = {}
     for source in dict.fromkeys([*sources, *former]):
         topic = source + DLQ_SUFFIX
-        found = reader.spans(topic)
-        if not found and source in sources:
+        available = reader.spans(topic)
+        if not available and source in sources:
             raise TopicsUnfit(f"the topic {topic} does not exist; run: evidence topics create")
-        for partition, (first, end) in found.items():
+        for partition, (first, end) in available.items():
             # The letters of a partition are in the partition with the same number.
             is_named = any(origin.startswith(f"{source}/{partition}/") for origin in chosen.origins)
             if is_named or former or not chosen.origins:
                 start = first if starts is None else max(first, starts.get((topic, partition), end))
                 spans[topic, partition] = OffsetSpan(start, end)
-    done, total = 0, sum(end - first for first, end in spans.values())
+
+    done = 0
+    total = sum(end - first for first, end in spans.values())
     seen = set[str]()
     for topic, _, records in reader.read(spans):
         for record in records:

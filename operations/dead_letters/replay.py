@@ -1,4 +1,4 @@
-"""Publishes the records of dead letters again, each once, and keeps in the lake what was done with them.
+"""Republishes the record of each dead letter exactly once, and keeps a ledger of that in the lake.
 
 Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the brokers have acknowledged it
 (`replays/<n>.done.json`). If a replay dies in between, the next one searches the topics from where they ended when the
@@ -26,11 +26,11 @@ from sinks.storage import Storage
 Ends = Mapping[str, Mapping[int, int]]
 """The next offset of each partition, by topic."""
 
-_BATCH: Final = 10_000  # letters; each batch takes one query of the lake
-_BATCH_BYTES: Final = 64 << 20
+_MAX_BATCH_LETTERS: Final = 10_000  # each batch takes one query of the lake
+_MAX_BATCH_BYTES: Final = 64 << 20
 _ACK_TIMEOUT_S: Final = 30.0  # for the brokers to acknowledge a batch
-_MOST_GROUPS: Final = 100  # problems quote names, and records can hold any number of them
-_LONGEST_PROBLEM: Final = 200  # characters
+_MAX_GROUPS: Final = 100  # problems quote names from records, so the number of distinct problems is unbounded
+_MAX_PROBLEM_LENGTH: Final = 200  # characters
 
 _BEGUN: Final = ".begun.json"
 _DONE: Final = ".done.json"
@@ -38,18 +38,18 @@ _DONE: Final = ".done.json"
 LedgerAction = Literal["replay", "dismiss", "restore"]
 
 
-class _Batch(msgspec.Struct, omit_defaults=True):
-    """What a file of the ledger says; one for a batch that is done has letters alone."""
+class _LedgerFile(msgspec.Struct, omit_defaults=True):
+    """One ledger file. A completed batch stores only `letters`."""
 
     letters: list[str]
     ends: dict[str, dict[int, int]] | None = None
-    """Earlier versions need it where a batch begins, even if it is empty."""
+    """The topics' end offsets. Earlier versions require this field in a `begun` file, even if it is empty."""
     replay: str = ""
-    """The ID of the replay: of two that begin at once, only one can create the file."""
+    """The replay's ID. It makes the content unique, so that only one of two concurrent replays creates the file."""
     action: LedgerAction = "replay"
     at: int = 0  # µs; 0 if an earlier version wrote it
     changed: dict[str, Any] = {}
-    """What the replay corrected, see `Correction.as_json`."""
+    """What the replay corrected; see `RecordCorrection.as_json`."""
 
 
 class LedgerEntry(NamedTuple):
@@ -62,30 +62,31 @@ class LedgerEntry(NamedTuple):
 
 
 class ReplayLedger:
-    """The letters that were sent or dismissed, each named by the place of its record. For one replay at a time."""
+    """Records which letters were sent or dismissed, by their record's position. Allows one replay at a time."""
 
     def __init__(self, storage: Storage, replay: str) -> None:
         """Read nothing yet; `replay` is an ID that no other replay has."""
         self.dismissed = set[str]()
-        """The letters that nobody will repair, once `sent` has read the ledger."""
+        """The letters that nobody will fix. Filled by `read_sent`."""
         self.entries: list[LedgerEntry] = []
-        """The batches, oldest first, once `sent` has read the ledger."""
+        """The batches, oldest first. Filled by `read_sent`."""
         self._storage = storage
-        self._replay = replay
-        self._number = 0
+        self._replay_id = replay
+        self._batch_number = 0
 
     def sent(self, find: Callable[[Ends], AbstractSet[str]], *, settle: bool) -> set[str]:
         """Return all letters that were ever sent.
 
-        `find` searches topics from the given offsets on for records that were sent again; `settle` keeps what it found.
-        DamagedFile if a file is not as it was written.
+        For an unfinished batch, `find` searches the topics from the given offsets for replayed records. With `settle`,
+        the result is written to the ledger. Raises DamagedFile if a ledger file was changed.
         """
-        names, sent = self._storage.list("replays"), set[str]()
+        names = self._storage.list("replays")
+        sent = set[str]()
         for name in names:
             if not name.endswith(_BEGUN):
                 continue
             done = name.removesuffix(_BEGUN) + _DONE
-            self._number = int(name.removesuffix(_BEGUN).rpartition("/")[2])
+            self._batch_number = int(name.removesuffix(_BEGUN).rpartition("/")[2])
             begun = self._read(name)
             if done in names:
                 letters = set(self._read(done).letters)
@@ -106,27 +107,27 @@ class ReplayLedger:
 
     def begin(self, letters: Iterable[str], ends: Ends, at: int = 0, changed: Mapping[str, Any] | None = None) -> None:
         """Record that these letters are about to be sent, at a time in µs, and what was changed in them."""
-        offsets = {topic: dict(each) for topic, each in ends.items()}
-        self._number += 1
-        self._write(_BEGUN, _Batch([*letters], offsets, self._replay, at=at, changed=dict(changed or {})))
+        offsets = {topic: dict(topic_ends) for topic, topic_ends in ends.items()}
+        self._batch_number += 1
+        self._write(_BEGUN, _LedgerFile([*letters], offsets, self._replay_id, at=at, changed=dict(changed or {})))
 
     def finish(self, letters: Iterable[str]) -> None:
         """Record which letters of the batch have arrived."""
-        self._write(_DONE, _Batch(sorted(letters)))
+        self._write(_DONE, _LedgerFile(sorted(letters)))
 
     def dismiss(self, letters: Iterable[str], at: int, *, undo: bool = False) -> None:
-        """Record that nobody will repair these letters, or that somebody may after all."""
-        self._number += 1
-        self._write(_BEGUN, _Batch([], {}, self._replay, "restore" if undo else "dismiss", at))
+        """Record that nobody will fix these letters. With `undo`, restore them."""
+        self._batch_number += 1
+        self._write(_BEGUN, _LedgerFile([], {}, self._replay_id, "restore" if undo else "dismiss", at))
         self.finish(letters)
 
-    def _write(self, step: str, content: _Batch) -> None:
-        if not self._storage.create_once(f"replays/{self._number:09d}{step}", msgspec.json.encode(content)):
+    def _write(self, step: str, content: _LedgerFile) -> None:
+        if not self._storage.create_once(f"replays/{self._batch_number:09d}{step}", msgspec.json.encode(content)):
             raise EvidenceError("another replay is running on this lake; run this again when it has ended")
 
-    def _read(self, name: str) -> _Batch:
+    def _read(self, name: str) -> _LedgerFile:
         try:
-            return msgspec.json.decode(self._storage.read(name), type=_Batch)
+            return msgspec.json.decode(self._storage.read(name), type=_LedgerFile)
         except msgspec.DecodeError:
             raise DamagedFile(
                 f"{name} was changed after it was written; restore it from a backup of the lake"
@@ -143,7 +144,7 @@ class Summary:
 
     def add(self, letter: DeadLetter, decision: ReplayDecision) -> None:
         key = decision.code, decision.problem
-        if key not in self.letters and len(self.letters) >= _MOST_GROUPS:
+        if key not in self.letters and len(self.letters) >= _MAX_GROUPS:
             key = decision.code, "other problems"
         self.letters[key] += 1
         self._examples.setdefault(key, letter.origin)
@@ -155,16 +156,18 @@ class Summary:
 
     def as_json(self, *, dry_run: bool) -> dict[str, Any]:
         order = [*MEANINGS]
-        return {
-            "dry_run": dry_run,
-            "sent": 0 if dry_run else sum(count for (code, _), count in self.letters.items() if code == "send"),
-            "decisions": [
-                {"decision": code, "problem": problem, "letters": count, "example": self._examples[code, problem]}
-                for (code, problem), count in sorted(
-                    self.letters.items(), key=lambda each: (order.index(each[0][0]), -each[1])
-                )
-            ],
-        }
+        groups = sorted(self.letters, key=lambda group: (order.index(group[0]), -self.letters[group]))
+        decisions = [
+            {
+                "decision": code,
+                "problem": problem,
+                "letters": self.letters[code, problem],
+                "example": self._examples[code, problem],
+            }
+            for code, problem in groups
+        ]
+        sendable = sum(count for (code, _), count in self.letters.items() if code == "send")
+        return {"dry_run": dry_run, "sent": 0 if dry_run else sendable, "decisions": decisions}
 
     def as_table(self, *, dry_run: bool) -> Table:
         """Return a row for each decision and problem, for a terminal."""
@@ -173,12 +176,15 @@ class Summary:
         table.add_column("", no_wrap=True)
         table.add_column("why")
         table.add_column("example", no_wrap=True)
-        for each in self.as_json(dry_run=dry_run)["decisions"]:
-            code, problem = each["decision"], each["problem"]
-            done = {"send": "would be sent" if dry_run else "sent"}.get(code, "skipped" if code in DONE else "not sent")
-            why = f"{MEANINGS[code]}: {shortened(safe(problem), _LONGEST_PROBLEM)}" if problem else MEANINGS[code]
+        for group in self.as_json(dry_run=dry_run)["decisions"]:
+            code = group["decision"]
+            problem = group["problem"]
+            action = {"send": "would be sent" if dry_run else "sent"}.get(
+                code, "skipped" if code in DONE else "not sent"
+            )
+            why = f"{MEANINGS[code]}: {shortened(safe(problem), _MAX_PROBLEM_LENGTH)}" if problem else MEANINGS[code]
             style = "" if code in DONE else "bold"
-            table.add_row(f"{each['letters']:,}", done, Text(why), Text(safe(each["example"])), style=style)
+            table.add_row(f"{group['letters']:,}", action, Text(why), Text(safe(group["example"])), style=style)
         return table
 
 
@@ -194,11 +200,12 @@ def publish_again(  # noqa: PLR0913 - one argument for each step
     clock: Callable[[], int],
     successor: Callable[[str], str] = lambda topic: topic,
 ) -> Summary:
-    """Decide about the letters as `ReplayJudge` does, and publish those that are valid now; without `post` only decide.
+    """Call `decide` on the letters, and publish the valid records. Without an `outbox`, publish nothing.
 
-    `sent` has the letters of earlier replays and gets those of this one. `ends` says where the topics end. `changed` is
-    what was corrected in the letters. Raises KafkaUnavailable if the brokers do not acknowledge a batch: run it again
-    then, it sends what is missing. `successor` returns today's name of a letter's topic.
+    `sent` has the letters of earlier replays, and this replay's letters are added to it. `ends` has the topics' end
+    offsets, `changed` describes the correction, and `successor` returns the current name of a letter's topic.
+
+    Raises KafkaUnavailable if the brokers do not acknowledge a batch. Another run then sends only the missing records.
     """
     summary = Summary()
     for batch in _batches(letters):
@@ -210,8 +217,12 @@ def publish_again(  # noqa: PLR0913 - one argument for each step
             origins = [letter.origin for letter, _ in chosen]
             ledger.begin(origins, ends, clock(), changed)
             now = clock() // 1_000
-            for of, (_, _, partition) in chosen:
-                post.send(OutgoingRecord(successor(of.topic), partition, of.key, of.value, replay_headers(of), now))
+            for letter, (_, _, partition) in chosen:
+                post.send(
+                    OutgoingRecord(
+                        successor(letter.topic), partition, letter.key, letter.value, replay_headers(letter), now
+                    )
+                )
             deadline = time.monotonic() + _ACK_TIMEOUT_S
             post.flush(lambda: time.monotonic() >= deadline)  # noqa: B023 - it is called before the next batch
             ledger.finish(origins)
@@ -240,8 +251,9 @@ def _batches(letters: Iterable[DeadLetter]) -> Iterator[Sequence[DeadLetter]]:
     for letter in letters:
         batch.append(letter)
         size += len(letter.value or b"")
-        if len(batch) == _BATCH or size >= _BATCH_BYTES:
+        if len(batch) == _MAX_BATCH_LETTERS or size >= _MAX_BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch

@@ -1,4 +1,4 @@
-"""One run of `evidence dlq replay`: connects the letters, the judge, the ledger and the producer."""
+"""One run of `evidence dlq replay`: connects the letters, the decisions, the ledger and the producer."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,7 +25,7 @@ from sinks.maintenance.forgetting import Forgetter
 from sinks.storage import open_storage
 
 OldValues = dict[str, Counter[str]]
-"""By field that is set: how many records have each value, as JSON."""
+"""For each field that a correction sets: how many records have each old value, as JSON."""
 
 
 class Replay:
@@ -51,7 +51,7 @@ class Replay:
 
     def preview(self) -> tuple[Summary, OldValues]:
         """Return what `send` would do, and which values it would overwrite."""
-        judge = self._judge()
+        judge = self._new_judge()
         old_values: OldValues = defaultdict(Counter)
 
         def decide(letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
@@ -64,21 +64,23 @@ class Replay:
 
         ledger = ReplayLedger(self._storage, "")
         sent = ledger.sent(partial(find_replayed, self._reader), settle=False)
-        summary = publish_again(self._wanted(ledger), decide, ledger, sent, post=None, ends={}, clock=Clock().now)
+        summary = publish_again(
+            self._letters_to_replay(ledger), decide, ledger, sent, post=None, ends={}, clock=Clock().now
+        )
         return summary, old_values
 
     def send(self) -> Summary:
         """Publish the records that are valid now. After an error, run it again: it sends only what is missing."""
-        judge = self._judge()
+        judge = self._new_judge()
         ledger = ReplayLedger(self._storage, uuid4().hex)
         sent = ledger.sent(partial(find_replayed, self._reader), settle=True)
-        with closing(Outbox(self._settings.librdkafka())) as post:
+        with closing(Outbox(self._settings.librdkafka())) as outbox:
             summary = publish_again(
-                map(self._correct, self._wanted(ledger)),
+                map(self._correct, self._letters_to_replay(ledger)),
                 judge.decide,
                 ledger,
                 sent,
-                post=post,
+                post=outbox,
                 ends=self._ends,
                 changed=self._correction.as_json(),
                 clock=Clock().now,
@@ -88,11 +90,11 @@ class Replay:
             self._remove_originals(judge.replaced)
         return summary
 
-    def _judge(self) -> ReplayJudge:
+    def _new_judge(self) -> ReplayJudge:
         partitions = len(self._ends[self._settings.exposures_topic])
         return ReplayJudge(self._settings, self._correction.book, partitions, self._correction)
 
-    def _wanted(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
+    def _letters_to_replay(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
         for letter in self._letters():
             if letter.origin not in ledger.dismissed and self._correction.concerns(letter, self._kinds[letter.topic]):
                 yield letter
@@ -108,7 +110,7 @@ class Replay:
         remover = Forgetter(
             self._storage,
             units=(),
-            unjoined={log: np.unique(of_log) for log, of_log in offsets.items()},
+            unjoined={log: np.unique(log_offsets) for log, log_offsets in offsets.items()},
             rule="corrected",
             clock=Clock().now,
             new_id=lambda: uuid4().hex[:12],

@@ -17,9 +17,9 @@ from contracts.errors import KafkaUnavailable
 from pipeline.runtime.kafka.topics import await_brokers
 from sinks.extras import remedy
 
-_START_S: Final = 20.0  # it takes 0.1 s; the rest is for a loaded machine
-_STOP_S: Final = 5.0
-_ANOTHER: Final = "use Kafka instead: `evidence traffic` publishes to EVIDENCE_BOOTSTRAP_SERVERS"
+_START_TIMEOUT_S: Final = 20.0  # it takes 0.1 s; the rest is for a loaded machine
+_STOP_TIMEOUT_S: Final = 5.0
+_USE_KAFKA: Final = "use Kafka instead: `evidence traffic` publishes to EVIDENCE_BOOTSTRAP_SERVERS"
 _ATTEMPTS: Final = 3  # another process may take the port between choosing and listening
 
 
@@ -39,13 +39,13 @@ def embedded_broker(log: Path | None = None) -> Iterator[str]:
             with log.open("ab") as output:
                 process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)  # noqa: S603
             try:
-                if _answers(process, bootstrap):
+                if _await_ready(process, bootstrap):
                     yield bootstrap
                     return
             finally:
                 _stop(process)
         last = log.read_text(errors="replace").splitlines()[-1:] or ["no output"]
-        raise KafkaUnavailable(f"the embedded broker does not start: {last[0]}; {_ANOTHER}")
+        raise KafkaUnavailable(f"the embedded broker does not start: {last[0]}; {_USE_KAFKA}")
 
 
 def broker_program() -> str:
@@ -57,7 +57,7 @@ def broker_program() -> str:
     try:
         return str(resolve_broker_bin())
     except TansuBinaryNotFound:
-        raise KafkaUnavailable(f"the embedded broker does not run on this platform; {_ANOTHER}") from None
+        raise KafkaUnavailable(f"the embedded broker does not run on this platform; {_USE_KAFKA}") from None
 
 
 def free_port() -> int:
@@ -67,8 +67,8 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def _answers(process: subprocess.Popen[bytes], bootstrap: str) -> bool:
-    deadline = time.monotonic() + _START_S
+def _await_ready(process: subprocess.Popen[bytes], bootstrap: str) -> bool:
+    deadline = time.monotonic() + _START_TIMEOUT_S
     while process.poll() is None and time.monotonic() < deadline:
         with suppress(KafkaUnavailable):
             await_brokers({"bootstrap.servers": bootstrap}, timeout_s=0.5)
@@ -79,7 +79,7 @@ def _answers(process: subprocess.Popen[bytes], bootstrap: str) -> bool:
 def _stop(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     try:
-        process.wait(_STOP_S)
+        process.wait(_STOP_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()

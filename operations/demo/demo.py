@@ -41,10 +41,10 @@ from unit_metrics.views import connect
 EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 
 _PARTITIONS: Final = 4
-_SEED: Final = 15  # its shares are close to the true ones, see tests/operations/demo/test_planted.py
+_SEED: Final = 15  # gives observed shares close to the true shares; see tests/operations/demo/test_planted.py
 _UNBATCHED: Final = 100  # the last messages of a topic; enough for each partition to get one
-_WORKER_S: Final = 120
-_AB_SINCE: Final = 4  # days before today that the test began
+_WORKER_TIMEOUT_S: Final = 120
+_TEST_AGE_DAYS: Final = 4
 _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
 _STARTED: Final = re.compile(r"state: ab, from: (\d{4}-\d{2}-\d{2})")
 
@@ -90,7 +90,7 @@ _QUERY: Final = _AS_ASSIGNED.format(view="comparison_support_answer_model_route"
 
 @dataclass(frozen=True, slots=True)
 class DemoReport:
-    """The planted counts, those in the lake, and the shares of resolved conversations."""
+    """The planted counts, the counts found in the lake, and the shares of resolved conversations."""
 
     planted: Planted
     found: Planted
@@ -101,7 +101,7 @@ class DemoReport:
     def wrong(self) -> int:
         """The number of counts that are not as planted."""
         pairs = (self.found.facts, self.planted.facts), (self.found.records, self.planted.records)
-        return sum(len({*found.items()} ^ {*planted.items()}) for found, planted in pairs)
+        return sum(len({*actual.items()} ^ {*planted.items()}) for actual, planted in pairs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class _Part:
 
     contract: Contract
     edited_at: int | None
-    """None if the flag file is that of the part before."""
+    """When the flag file was edited; None if it is unchanged from the previous part."""
     messages: Sequence[Message]
     worker_options: Sequence[str] = ()
 
@@ -118,8 +118,8 @@ class _Part:
 def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     """Run the demo, print its report, and return it.
 
-    `home` must not exist yet; it gets the flag file, the logs and the lake. None is a new directory in ./build, and
-    ./build/demo links to the newest one there.
+    `home` must not exist yet; it gets the flag file, the logs and the lake. The default is a new directory in ./build,
+    and ./build/demo links to the newest such directory.
     """
     broker_program()
     now = time.time()
@@ -136,15 +136,15 @@ def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     contract = _flag_file(home, now_us, TEST.share)
     rng = random.Random(_SEED)  # noqa: S311  # synthetic traffic
     traffic = generate(rng, now_us, contract, events=events, partitions=_PARTITIONS)
-    _process(home, _parts(home, now_us, traffic))
+    _run_parts(home, _split_traffic(home, now_us, traffic))
 
     if home.parent == Path("build"):
-        with suppress(OSError):  # a directory that somebody named so
+        with suppress(OSError):  # ./build/demo may be a real directory
             (home.parent / "demo").unlink(missing_ok=True)
             (home.parent / "demo").symlink_to(home.name)
     report = compared_with_planted(home / "lake", contract.flag_key, traffic.planted)
     render(report, home / "lake")
-    _decide(home, contract.flag_key, datetime.fromtimestamp(now, UTC))
+    _show_readout(home, contract.flag_key, datetime.fromtimestamp(now, UTC))
     return report
 
 
@@ -153,11 +153,11 @@ def contract_for(example: str, today: date) -> str:
     started = _STARTED.search(example)
     if started is None:
         raise EvidenceError(f"{EXAMPLE}: no state ab; restore the file")
-    shift = today - timedelta(days=_AB_SINCE) - date.fromisoformat(started[1])
+    shift = today - timedelta(days=_TEST_AGE_DAYS) - date.fromisoformat(started[1])
     return _DATE.sub(lambda match: (date.fromisoformat(match[1]) + shift).isoformat(), example)
 
 
-def _parts(home: Path, now_us: int, traffic: Traffic) -> list[_Part]:
+def _split_traffic(home: Path, now_us: int, traffic: Traffic) -> list[_Part]:
     """Divide the traffic at the ramp, where the flag file is edited, and before the records that must be late."""
     at_start = _flag_file(home, now_us, TEST.share)
     ramped = _flag_file(home, now_us, RAMP.share)
@@ -177,23 +177,23 @@ def _flag_file(home: Path, now_us: int, share: float) -> Contract:
     return load_contract(with_ramp(text, now_us, share), str(home / "flags" / EXAMPLE.name))
 
 
-def _decide(home: Path, flag_key: str, now: datetime) -> None:
+def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
     """Print the readout of the test, and write it as a page."""
     from readout.lake import observe  # noqa: PLC0415
     from readout.readout import readout  # noqa: PLC0415
     from readout.terminal import rendered  # noqa: PLC0415
     from readout.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
 
-    found = readout(observe(home / "lake", flag_key, now))
+    result = readout(observe(home / "lake", flag_key, now))
     file = home / "readout.html"
-    file.write_text(page(found), encoding="utf-8")
+    file.write_text(page(result), encoding="utf-8")
     console = Console(highlight=False, width=120)
     console.print()
-    console.print(rendered(found, console.width))
+    console.print(rendered(result, console.width))
     console.print(f"\nThe same as a page: {file}", soft_wrap=True)
 
 
-def _process(home: Path, parts: Sequence[_Part]) -> None:
+def _run_parts(home: Path, parts: Sequence[_Part]) -> None:
     """For each part, edit the flag file, publish the messages, and run a worker."""
     with ExitStack() as running:
         with _step("start a Kafka broker"):
@@ -210,7 +210,7 @@ def _process(home: Path, parts: Sequence[_Part]) -> None:
             with _step(f"publish part {number}: {len(part.messages):,} events"):
                 _publish(settings, part.messages)
             with _step(f"run the worker on part {number}"):
-                _work(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
+                _run_worker(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
 
 
 def _edit_flag_file(lake: Path, contract: Contract, edited_at: int) -> None:
@@ -241,13 +241,13 @@ def _publish(settings: Settings, messages: Sequence[Message]) -> None:
     publish(kafka | {"batch.num.messages": 1}, names, unbatched)
 
 
-def _work(settings: Settings, group: str, log: Path, flags: Sequence[str]) -> None:
+def _run_worker(settings: Settings, group: str, log: Path, options: Sequence[str]) -> None:
     """Run a worker to the end of the topics; raises EvidenceError if it fails.
 
-    Workers continue from the offsets in the lake, so the group may be new. That saves twenty seconds, which the
-    embedded broker would wait for the first worker of an old group.
+    Workers continue from the offsets in the lake, so each run can use a new consumer group. In a reused group, the
+    embedded broker would wait twenty seconds for the previous worker.
     """
-    own = {
+    worker_settings = {
         "BOOTSTRAP_SERVERS": settings.bootstrap_servers,
         "LAKE": str(settings.lake),
         "FLAGS": str(settings.flags),
@@ -256,16 +256,16 @@ def _work(settings: Settings, group: str, log: Path, flags: Sequence[str]) -> No
         "SESSION_TIMEOUT": "3s",  # the embedded broker makes a new group wait for half of it
     }
     environment = {name: value for name, value in os.environ.items() if not name.startswith(PREFIX)}
-    command = [sys.executable, "-P", "-m", "evidence_pipeline", "worker", "--stop-at-end", *flags]
+    command = [sys.executable, "-P", "-m", "evidence_pipeline", "worker", "--stop-at-end", *options]
     with log.open("wb") as output:
         try:
             subprocess.run(  # noqa: S603  # our own program
                 command,
-                env=environment | {PREFIX + name: value for name, value in own.items()},
+                env=environment | {PREFIX + name: value for name, value in worker_settings.items()},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
-                timeout=_WORKER_S,
+                timeout=_WORKER_TIMEOUT_S,
                 check=True,
             )
         except subprocess.SubprocessError as error:
@@ -275,7 +275,8 @@ def _work(settings: Settings, group: str, log: Path, flags: Sequence[str]) -> No
 @contextmanager
 def _step(name: str) -> Iterator[None]:
     """Show on a terminal what is running, and then how long it took."""
-    console, start = Console(stderr=True, highlight=False), time.monotonic()
+    console = Console(stderr=True, highlight=False)
+    start = time.monotonic()
     if not console.is_terminal:
         yield
         return
@@ -288,8 +289,8 @@ def compared_with_planted(lake: Path, flag_key: str, planted: Planted) -> DemoRe
     """Compare the lake with what was planted."""
     with closing(connect(lake)) as connection:
 
-        def counted(query: str) -> Counter[tuple[str, str]]:
-            return Counter({(one, other): count for one, other, count in connection.sql(query).fetchall()})
+        def counts(query: str) -> Counter[tuple[str, str]]:
+            return Counter({(group, name): count for group, name, count in connection.sql(query).fetchall()})
 
         def shares(query: str, view: str) -> dict[str, float]:
             return dict(connection.sql(query.format(view=quoted(view_name(view, flag_key)))).fetchall())
@@ -297,53 +298,55 @@ def compared_with_planted(lake: Path, flag_key: str, planted: Planted) -> DemoRe
         as_assigned = shares(_AS_ASSIGNED, "comparison")
         clean = shares(_CLEAN, "units")
         resolved = {variation: (share, clean[variation]) for variation, share in as_assigned.items()}
-        return DemoReport(planted, Planted(counted(_FACTS), counted(_RECORDS)), resolved)
+        return DemoReport(planted, Planted(counts(_FACTS), counts(_RECORDS)), resolved)
 
 
 def render(report: DemoReport, lake: Path) -> None:
     """Print the report in at most 100 columns."""
     console = Console(highlight=False, soft_wrap=True)
 
-    def line(name: str, numbers: Iterable[str], note: str = "", style: str = "none") -> None:
+    def print_line(name: str, numbers: Iterable[str], note: str = "", style: str = "none") -> None:
         text = f"{name:<28}" + "".join(f"{number:>11}" for number in numbers)
         console.print(f"[{style}]{text}[/]" + (f"  [dim]{note}[/]" if note else ""))
 
-    def count(name: str, found: Sequence[int], planted: int, note: str) -> None:
-        numbers = (f"{number:,}" for number in (*found, planted))
-        line(f"  {name}", numbers, note, "none" if sum(found) == planted else "bold red")
+    def print_counts(name: str, actual: Sequence[int], planted: int, note: str) -> None:
+        numbers = (f"{number:,}" for number in (*actual, planted))
+        print_line(f"  {name}", numbers, note, "none" if sum(actual) == planted else "bold red")
 
-    planted, variations = report.planted, ("control", "candidate")
+    planted = report.planted
+    variations = ("control", "candidate")
     console.print(
         f"{planted.records.total():,} records of a release, many of them faulty, went through Kafka and a worker: "
         f"employees,\na canary of {CANARY.share:.0%}, then an A/B test that ramped from {TEST.share:.0%} to "
         f"{RAMP.share:.0%}.\n"
     )
-    line("Resolved conversations", variations, style="bold")
-    line("  true share", (f"{RESOLVED[name]:.1%}" for name in variations))
-    line("  all units, as assigned", (f"{report.resolved[name][0]:.1%}" for name in variations))
-    line("  clean units only", (f"{report.resolved[name][1]:.1%}" for name in variations), "misleading")
+    print_line("Resolved conversations", variations, style="bold")
+    print_line("  true share", (f"{RESOLVED[name]:.1%}" for name in variations))
+    print_line("  all units, as assigned", (f"{report.resolved[name][0]:.1%}" for name in variations))
+    print_line("  clean units only", (f"{report.resolved[name][1]:.1%}" for name in variations), "misleading")
     console.print(
         "\nThe candidate's model times out on hard conversations, and control's answers instead. These units are\n"
         "not clean. Without them the worse variation seems to win, so compare all units as they were assigned.\n"
     )
-    line("Facts", (*variations, "planted"), style="bold")
+    print_line("Facts", (*variations, "planted"), style="bold")
     for mark in [mark for mark in _MEANINGS if ("candidate", mark) in planted.facts]:
-        found = [report.found.facts[name, mark] for name in variations]
-        count(mark, found, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
-    line("\nRecords", ("found", "planted"), style="bold")
-    for (fate, name), number in sorted(planted.records.items(), key=lambda each: (each[0][0], -each[1])):
+        actual = [report.found.facts[name, mark] for name in variations]
+        print_counts(mark, actual, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
+    print_line("\nRecords", ("found", "planted"), style="bold")
+    for (fate, name), number in sorted(planted.records.items(), key=lambda entry: (entry[0][0], -entry[1])):
         note = _MEANINGS.get("by_unit" if fate == "by_unit" else name, "")
-        count(f"{fate.replace('_', ' '):<9} {name}", [report.found.records[fate, name]], number, note)
-    console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_evidence()} query "{_QUERY}"\n')
+        print_counts(f"{fate.replace('_', ' '):<9} {name}", [report.found.records[fate, name]], number, note)
+    console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_command_path()} query "{_QUERY}"\n')
     if report.wrong:
         console.print("[bold red]✗ Some counts are not as planted[/]")
     else:
         console.print("[bold green]✓ All records have the fate that was planted[/]")
 
 
-def _evidence() -> Path:
+def _command_path() -> Path:
     """Return what to type to run this installation's command."""
-    program, found = Path(sys.executable).with_name("evidence"), shutil.which("evidence")
-    if found and Path(found).resolve() == program.resolve():
+    program = Path(sys.executable).with_name("evidence")
+    on_path = shutil.which("evidence")
+    if on_path and Path(on_path).resolve() == program.resolve():
         return Path("evidence")
     return program.relative_to(Path.cwd()) if program.is_relative_to(Path.cwd()) else program

@@ -26,7 +26,7 @@ ARTICLE_UNIT: Final = "conv_98271"
 
 _SECOND: Final = 1_000_000
 _SECOND_PART: Final = 6 * HOUR  # the last hours arrive with the second part
-_LONGEST: Final = 5 * HOUR  # a conversation and its outcome take less
+_MAX_DURATION: Final = 5 * HOUR  # a conversation and its outcome take less
 _JITTER: Final = 30 * _SECOND
 
 
@@ -65,13 +65,13 @@ def generate(
         for _ in range(max(1, round(share * events))):
             story(script)
     while len(script.sent) < events:
-        script.finish(script.talk(latest=script.end, any_unit=True))
+        script.finish(script.start_conversation(latest=script.end, any_unit=True))
     _tickets(script)
     return script.traffic()
 
 
 @dataclass(frozen=True, slots=True)
-class _Talk:
+class _Conversation:
     """A conversation whose last exposure was at `at`."""
 
     unit: str
@@ -80,7 +80,7 @@ class _Talk:
 
 
 @dataclass(frozen=True, slots=True)
-class _Sent:
+class _SentMessage:
     """A message, when it arrives, and its fate: joined, by_unit, rerouted or a reason."""
 
     arrival: int
@@ -100,66 +100,72 @@ class _Script:
         self.second_part = now_us - _SECOND_PART
         self.end = now_us - 2 * MINUTE
         self.partitions = partitions
-        self.sent: list[_Sent] = []
-        self.talks: dict[str, _Talk] = {}  # the first one of each unit
+        self.sent: list[_SentMessage] = []
+        self.conversations: dict[str, _Conversation] = {}  # the first conversation of each unit
         self._facts: Counter[tuple[str, str]] = Counter()
         self._units = {ARTICLE_UNIT}
 
-    def unit(self, *, any_unit: bool = False) -> str:
-        """Return a new unit: one whose model does not time out, unless any will do."""
+    def new_unit(self, *, any_unit: bool = False) -> str:
+        """Return an unused unit ID. Unless `any_unit` is set, the candidate's model does not time out for it."""
         while True:
             unit = f"conv_{self.rng.randrange(100_000, 1_000_000)}"
             if unit not in self._units and (any_unit or not self.bodies.fallback(unit, "candidate")):
                 self._units.add(unit)
                 return unit
 
-    def variation(self, at: int) -> str:
+    def draw_variation(self, at: int) -> str:
         """Return the variation of a unit that first comes at this time."""
         return "candidate" if self.rng.random() < share_at(at, self.now) else "control"
 
-    def between(self, start: int, end: int) -> int:
+    def time_between(self, start: int, end: int) -> int:
         return self.rng.randrange(start, end) // 1_000 * 1_000
 
-    def after(self, at: int, minutes: float) -> int:
-        """Return a time after `at`, `minutes` in the median, at most three hours."""
+    def time_after(self, at: int, minutes: float) -> int:
+        """Return a random time after `at`. The delay has a median of `minutes`, and is at most three hours."""
         spread = min(self.rng.lognormvariate(math.log(minutes), 0.7), 180.0)
         return at + max(1_000, int(spread * MINUTE) // 1_000 * 1_000)
 
-    def fact(self, variation: str, *marks: str) -> None:
-        """Expect a fact."""
+    def expect_fact(self, variation: str, *marks: str) -> None:
         self._facts.update((variation, mark) for mark in ("facts", *marks))
 
-    def talk(self, *marks: str, latest: int | None = None, any_unit: bool = False, **changes: object) -> _Talk:
+    def start_conversation(
+        self, *marks: str, latest: int | None = None, any_unit: bool = False, **changes: object
+    ) -> _Conversation:
         """Send the exposures of a new unit, the first with `changes`, and expect a fact with these marks."""
-        start = self.between(self.begin, self.end - _LONGEST if latest is None else latest)
-        return self.expose(_Talk(self.unit(any_unit=any_unit), self.variation(start), start), *marks, **changes)
+        start = self.time_between(self.begin, self.end - _MAX_DURATION if latest is None else latest)
+        return self.expose(
+            _Conversation(self.new_unit(any_unit=any_unit), self.draw_variation(start), start), *marks, **changes
+        )
 
-    def expose(self, talk: _Talk, *marks: str, **changes: object) -> _Talk:
-        """Send exposures from this time on, like `talk`."""
-        fallback = self.bodies.fallback(talk.unit, talk.variation)
-        at, following = talk.at, talk.at
+    def expose(self, conversation: _Conversation, *marks: str, **changes: object) -> _Conversation:
+        """Send exposures of a given conversation, as `start_conversation` does for a new unit."""
+        fallback = self.bodies.fallback(conversation.unit, conversation.variation)
+        next_at = conversation.at
         while True:
-            body = self.bodies.exposure(talk.unit, talk.variation, following)
-            self.send("exposure", talk.unit, body | fallback | changes, following)
-            at, changes = min(following, self.end), {}
+            body = self.bodies.exposure(conversation.unit, conversation.variation, next_at)
+            self.send("exposure", conversation.unit, body | fallback | changes, next_at)
+            at = min(next_at, self.end)
+            changes = {}
             if self.rng.random() > 0.35:  # noqa: PLR2004  # the probability of another question
                 break
-            following = at + self.between(30 * _SECOND, 10 * MINUTE)
-        self.fact(talk.variation, *marks, *(["fallback_contaminated"] if fallback else []))
-        self.talks.setdefault(talk.unit, talk)
-        return _Talk(talk.unit, talk.variation, at)
+            next_at = at + self.time_between(30 * _SECOND, 10 * MINUTE)
+        self.expect_fact(conversation.variation, *marks, *(["fallback_contaminated"] if fallback else []))
+        self.conversations.setdefault(conversation.unit, conversation)
+        return _Conversation(conversation.unit, conversation.variation, at)
 
-    def finish(self, talk: _Talk) -> None:
+    def finish(self, conversation: _Conversation) -> None:
         """Send what follows the exposures: usually an outcome, rarely a guardrail event."""
         if self.rng.random() < 0.9:  # noqa: PLR2004
-            self.outcome(talk)
+            self.send_outcome(conversation)
         if self.rng.random() < 0.04:  # noqa: PLR2004
-            at = self.after(talk.at, 1)
-            self.send("guardrail", talk.unit, self.bodies.guardrail(talk.unit, talk.variation, at), at)
+            at = self.time_after(conversation.at, 1)
+            self.send(
+                "guardrail", conversation.unit, self.bodies.guardrail(conversation.unit, conversation.variation, at), at
+            )
 
-    def outcome(
+    def send_outcome(
         self,
-        talk: _Talk,
+        conversation: _Conversation,
         fate: str = "joined",
         at: int | None = None,
         *,
@@ -168,16 +174,17 @@ class _Script:
         **changes: object,
     ) -> None:
         """Send an outcome, some minutes later unless `at` is given."""
-        at = self.after(talk.at, 6) if at is None else at
-        body = self.bodies.outcome(talk.unit, talk.variation, at) | changes
-        self.send("outcome", talk.unit, body, at, fate, held_back=held_back, partition=partition)
+        at = self.time_after(conversation.at, 6) if at is None else at
+        body = self.bodies.outcome(conversation.unit, conversation.variation, at) | changes
+        self.send("outcome", conversation.unit, body, at, fate, held_back=held_back, partition=partition)
 
-    def lone_exposure(self, fate: str, **changes: object) -> None:
+    def send_lone_exposure(self, fate: str, **changes: object) -> None:
         """Send an exposure of a unit that has no other event."""
-        unit, at = self.unit(), self.between(self.begin, self.end)
-        self.send("exposure", unit, self.bodies.exposure(unit, self.variation(at), at) | changes, at, fate)
+        unit = self.new_unit()
+        at = self.time_between(self.begin, self.end)
+        self.send("exposure", unit, self.bodies.exposure(unit, self.draw_variation(at), at) | changes, at, fate)
 
-    def send(  # noqa: PLR0913  # one argument a column of the message
+    def send(  # noqa: PLR0913  # one argument per field of the message
         self,
         kind: str,
         unit: str,
@@ -194,7 +201,7 @@ class _Script:
         value = body if body is None or isinstance(body, bytes) else encode(body)
         message = Message(kind, unit.encode(), value, at // 1_000, partition=partition)
         arrival = at + self.rng.randrange(_JITTER)
-        self.sent.append(_Sent(arrival, held_back or arrival >= self.second_part, fate, message))
+        self.sent.append(_SentMessage(arrival, held_back or arrival >= self.second_part, fate, message))
 
     def traffic(self) -> Traffic:
         """Return all messages, and the expected result."""
@@ -220,93 +227,101 @@ def _article(script: _Script) -> None:
     outcome = script.bodies.outcome(ARTICLE_UNIT, "candidate", at) | values
     del outcome["timestamp"]
     script.send("outcome", ARTICLE_UNIT, outcome, at + 4 * MINUTE)
-    script.fact("candidate")
+    script.expect_fact("candidate")
 
 
 def _tickets(script: _Script) -> None:
     # The ticket system reports which conversations were opened again. It does not know the flag.
-    for talk in script.talks.values():
-        at = script.after(talk.at, 90)
-        if (reopened := script.bodies.reopened(talk.unit, talk.variation, at)) is not None:
-            script.send("outcome", talk.unit, reopened, at, "by_unit")
+    for conversation in script.conversations.values():
+        at = script.time_after(conversation.at, 90)
+        if (reopened := script.bodies.reopened(conversation.unit, conversation.variation, at)) is not None:
+            script.send("outcome", conversation.unit, reopened, at, "by_unit")
 
 
 def _employee(script: _Script) -> None:
-    at = script.between(INTERNAL.start(script.now), script.begin - _LONGEST)
-    script.finish(script.expose(_Talk(script.unit(), script.variation(at), at)))
+    at = script.time_between(INTERNAL.start(script.now), script.begin - _MAX_DURATION)
+    script.finish(script.expose(_Conversation(script.new_unit(), script.draw_variation(at), at)))
 
 
 def _returning(script: _Script) -> None:
-    talk = script.talk(latest=script.end - 2 * DAY)
-    script.finish(talk)
-    again = talk.at + script.between(DAY + MINUTE, 2 * DAY - 2 * _LONGEST)
-    script.finish(script.expose(_Talk(talk.unit, talk.variation, again)))
+    conversation = script.start_conversation(latest=script.end - 2 * DAY)
+    script.finish(conversation)
+    again = conversation.at + script.time_between(DAY + MINUTE, 2 * DAY - 2 * _MAX_DURATION)
+    script.finish(script.expose(_Conversation(conversation.unit, conversation.variation, again)))
 
 
-def _malformed(script: _Script) -> None:
-    talk = script.talk()
-    at = script.after(talk.at, 6)
-    whole = encode(script.bodies.outcome(talk.unit, talk.variation, at))
-    script.send("outcome", talk.unit, whole[: len(whole) // 2], at, "not_json")
+def _truncated_json(script: _Script) -> None:
+    conversation = script.start_conversation()
+    at = script.time_after(conversation.at, 6)
+    whole = encode(script.bodies.outcome(conversation.unit, conversation.variation, at))
+    script.send("outcome", conversation.unit, whole[: len(whole) // 2], at, "not_json")
 
 
 def _tombstone(script: _Script) -> None:
-    talk = script.talk()
-    script.send("outcome", talk.unit, None, script.after(talk.at, 6), "tombstone")
+    conversation = script.start_conversation()
+    script.send("outcome", conversation.unit, None, script.time_after(conversation.at, 6), "tombstone")
 
 
 def _future_timestamp(script: _Script) -> None:
-    talk = script.talk()
-    script.outcome(talk, "future_timestamp", timestamp=format_time(talk.at + 365 * DAY))
+    conversation = script.start_conversation()
+    script.send_outcome(conversation, "future_timestamp", timestamp=format_time(conversation.at + 365 * DAY))
 
 
 def _variation_mismatch(script: _Script) -> None:
-    talk = script.talk("variation_mismatch")
-    script.outcome(talk, variation=_other(talk.variation))
+    conversation = script.start_conversation("variation_mismatch")
+    script.send_outcome(conversation, variation=_other_variation(conversation.variation))
 
 
 def _crossover(script: _Script) -> None:
-    talk = script.talk("crossover", latest=script.end - 2 * _LONGEST)
-    later = _Talk(talk.unit, _other(talk.variation), script.after(talk.at, 60))
+    conversation = script.start_conversation("crossover", latest=script.end - 2 * _MAX_DURATION)
+    later = _Conversation(
+        conversation.unit, _other_variation(conversation.variation), script.time_after(conversation.at, 60)
+    )
     script.finish(script.expose(later, "crossover"))
 
 
 def _late(script: _Script) -> None:
-    script.outcome(script.talk(latest=script.second_part - DAY - 2 * _LONGEST), "late", held_back=True)
+    script.send_outcome(
+        script.start_conversation(latest=script.second_part - DAY - 2 * _MAX_DURATION), "late", held_back=True
+    )
 
 
 def _duplicate(script: _Script) -> None:
-    talk = script.talk()
-    at = script.after(talk.at, 6)
-    body = script.bodies.outcome(talk.unit, talk.variation, at)
+    conversation = script.start_conversation()
+    at = script.time_after(conversation.at, 6)
+    body = script.bodies.outcome(conversation.unit, conversation.variation, at)
     if script.rng.random() < 0.5:  # noqa: PLR2004
         del body["eventId"]
-    script.send("outcome", talk.unit, body, at)
-    script.send("outcome", talk.unit, body, at, "duplicate")
+    script.send("outcome", conversation.unit, body, at)
+    script.send("outcome", conversation.unit, body, at, "duplicate")
 
 
 def _no_exposure(script: _Script) -> None:
-    at = script.between(script.begin, script.end - _LONGEST)
-    script.outcome(_Talk(script.unit(), script.variation(at), at), "no_exposure", at=at)
+    at = script.time_between(script.begin, script.end - _MAX_DURATION)
+    script.send_outcome(_Conversation(script.new_unit(), script.draw_variation(at), at), "no_exposure", at=at)
 
 
 def _outside_window(script: _Script) -> None:
-    talk = script.talk(latest=script.end - DAY - 2 * _LONGEST)
-    script.outcome(talk, "outside_window", at=talk.at + DAY + script.between(MINUTE, _LONGEST))
+    conversation = script.start_conversation(latest=script.end - DAY - 2 * _MAX_DURATION)
+    script.send_outcome(
+        conversation, "outside_window", at=conversation.at + DAY + script.time_between(MINUTE, _MAX_DURATION)
+    )
 
 
-def _misplaced(script: _Script) -> None:
+def _wrong_partition(script: _Script) -> None:
     while True:
-        unit = script.unit()
+        unit = script.new_unit()
         wrong = crc32_partition(unit.encode(), script.partitions)
         if wrong != murmur2_partition([unit], script.partitions)[0]:
             break
     # Recent enough for the first close not to decide it.
-    start = script.between(script.second_part - 20 * HOUR, script.second_part - _LONGEST)
-    script.outcome(script.expose(_Talk(unit, script.variation(start), start)), "rerouted", partition=wrong)
+    start = script.time_between(script.second_part - 20 * HOUR, script.second_part - _MAX_DURATION)
+    script.send_outcome(
+        script.expose(_Conversation(unit, script.draw_variation(start), start)), "rerouted", partition=wrong
+    )
 
 
-def _other(variation: str) -> str:
+def _other_variation(variation: str) -> str:
     return "control" if variation == "candidate" else "candidate"
 
 
@@ -319,13 +334,18 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     # A user comes back after a day, which opens a second window.
     (0.006, _returning),
     # A producer dies while it writes: half an outcome.
-    (0.0012, _malformed),
+    (0.0012, _truncated_json),
     # A service sends an empty unit, a time without a zone, or no name of the event.
-    (0.0015, lambda script: script.outcome(script.talk(), "schema_violation", **script.rng.choice(_INVALID))),
+    (
+        0.0015,
+        lambda script: script.send_outcome(
+            script.start_conversation(), "schema_violation", **script.rng.choice(_INVALID)
+        ),
+    ),
     # A service misspells its flag key.
-    (0.001, lambda script: script.lone_exposure("unknown_flag", flagKey="support_answer_modelroute")),
+    (0.001, lambda script: script.send_lone_exposure("unknown_flag", flagKey="support_answer_modelroute")),
     # A service has a variation that the flag file does not have yet.
-    (0.0006, lambda script: script.lone_exposure("unknown_variation", variation="candidate_v2")),
+    (0.0006, lambda script: script.send_lone_exposure("unknown_variation", variation="candidate_v2")),
     # A service publishes a key without a value.
     (0.0003, _tombstone),
     # The clock of a host is a year ahead.
@@ -333,13 +353,16 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     # The service that publishes outcomes evaluates the flag again, and differently.
     (0.002, _variation_mismatch),
     # One host already has the next prompt.
-    (0.003, lambda script: script.finish(script.talk("route_drift", promptVersion="support_v4"))),
+    (0.003, lambda script: script.finish(script.start_conversation("route_drift", promptVersion="support_v4"))),
     # A unit meets both variations within a day.
     (0.0022, _crossover),
     # A service assigns by user what the contract assigns by conversation.
-    (0.0006, lambda script: script.finish(script.talk("assignment_unit_mismatch", assignmentUnit="user"))),
+    (
+        0.0006,
+        lambda script: script.finish(script.start_conversation("assignment_unit_mismatch", assignmentUnit="user")),
+    ),
     # A unit of an excluded segment takes part.
-    (0.0012, lambda script: script.finish(script.talk("excluded_unit", segments=_EXCLUDED))),
+    (0.0012, lambda script: script.finish(script.start_conversation("excluded_unit", segments=_EXCLUDED))),
     # A batch job delivers an outcome long after its window was closed.
     (0.0018, _late),
     # A service publishes an outcome twice; half of the time without an event ID.
@@ -349,6 +372,6 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     # A customer answers the next day, after the metric window.
     (0.0015, _outside_window),
     # A client places keys by CRC32.
-    (0.003, _misplaced),
+    (0.003, _wrong_partition),
 )
-"""What happens, and how often, as a share of the events."""
+"""Each story with its frequency, as a share of all events."""

@@ -31,18 +31,20 @@ def publish(kafka: Mapping[str, Any], topics: Mapping[str, str], messages: Itera
     """
     settings = {**kafka, **RELIABLE, "compression.type": "lz4", "linger.ms": 20, "log_level": 0}
     producer = Producer({**settings, "message.timeout.ms": _ACK_TIMEOUT_S * 1_000})
-    sent, problems = 0, list[str]()
+    sent = 0
+    problems: list[str] = []
 
-    def delivered(error: KafkaError | None, _record: object) -> None:
+    def on_delivery(error: KafkaError | None, _record: object) -> None:
         if error is not None:
             problems.append(error.str())
 
     for message in messages:
-        topic, is_queued = topics[message.kind], False
-        place = {"partition": message.partition, "timestamp": message.timestamp_ms, "headers": [*message.headers]}
+        topic = topics[message.kind]
+        is_queued = False
+        metadata = {"partition": message.partition, "timestamp": message.timestamp_ms, "headers": [*message.headers]}
         while not is_queued and not problems:
             try:
-                producer.produce(topic, message.value, message.key, on_delivery=delivered, **place)
+                producer.produce(topic, message.value, message.key, on_delivery=on_delivery, **metadata)
                 is_queued = True
             except BufferError:  # the queue is full
                 producer.poll(0.1)
@@ -52,9 +54,9 @@ def publish(kafka: Mapping[str, Any], topics: Mapping[str, str], messages: Itera
             break
         producer.poll(0)
         sent += 1
-    waiting = producer.flush(0 if problems else _ACK_TIMEOUT_S)
-    if waiting and not problems:
-        problems.append(f"{waiting} messages were not acknowledged in {_ACK_TIMEOUT_S} s")
+    unacknowledged = producer.flush(0 if problems else _ACK_TIMEOUT_S)
+    if unacknowledged and not problems:
+        problems.append(f"{unacknowledged} messages were not acknowledged in {_ACK_TIMEOUT_S} s")
     if problems:
         raise KafkaUnavailable(f"cannot publish: {problems[0]}; check the brokers and their addresses")
     return sent
@@ -70,31 +72,32 @@ def run_traffic(  # noqa: PLR0913  # the options of one command
     harm: HarmName | None = None,
     after_us: int = 0,
 ) -> int:
-    """Publish events of the flags, `rate` a second of event time, and return their number.
+    """Publish `rate` events per second of event time, and return their number. Call it from the main thread.
 
-    The first one was `since_us` ago; those of the past are published at once. The harm begins `after_us` later. Ends
-    after `seconds`, SIGTERM or SIGINT. Call it from the main thread. Raises KafkaUnavailable, or TopicsUnfit if a topic
-    is missing.
+    Event time starts `since_us` ago, and past events are published at once. The harm begins `after_us` after that
+    start. Ends after `seconds`, SIGTERM or SIGINT. Raises KafkaUnavailable, or TopicsUnfit if a topic is missing.
     """
     topic_offsets(settings)  # a missing topic or broker is an error at once, not when the first message times out
     stop = threading.Event()
-    before = {number: signal.signal(number, lambda *_: stop.set()) for number in (signal.SIGTERM, signal.SIGINT)}
+    previous_handlers = {
+        number: signal.signal(number, lambda *_: stop.set()) for number in (signal.SIGTERM, signal.SIGINT)
+    }
     now = Clock().now()
     begin = now - since_us
     live = Live(random.Random(), contracts, PlantedHarm(harm, begin + after_us) if harm else None)  # noqa: S311  # synthetic
     try:
-        messages = _paced(live, begin, now + seconds * 1_000_000, rate, stop)
+        messages = _paced_messages(live, begin, now + seconds * 1_000_000, rate, stop)
         return publish(settings.librdkafka(), dict(zip(KINDS, settings.topics, strict=True)), messages)
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
 
 
-def _paced(live: Live, begin: int, end: float, rate: float, stop: threading.Event) -> Iterator[Message]:
-    """Yield the events from `begin` to `end` (µs), none before its time."""
+def _paced_messages(live: Live, begin: int, end: float, rate: float, stop: threading.Event) -> Iterator[Message]:
+    """Yield the events from `begin` to `end` (µs), and wait for each event's time to come."""
     for number in itertools.count():
         at = begin + int(number / rate * 1_000_000)
-        early = at - Clock().now()
-        if at >= end or stop.wait(max(early / 1_000_000, 0)):
+        wait_us = at - Clock().now()
+        if at >= end or stop.wait(max(wait_us / 1_000_000, 0)):
             return
         yield from live.at(at)

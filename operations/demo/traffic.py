@@ -1,10 +1,10 @@
 """Synthetic events of a flag, and endless traffic of them, healthy unless a harm is planted.
 
-Pure: random numbers and times are arguments, and the same ones give the same bytes.
+Random numbers and times are arguments, so the same arguments give the same bytes.
 
 The demo's candidate is worse than control but can look better. A quarter of the units are hard: few of them are
-resolved by any model. On half of these the candidate's model times out, and control's route answers instead. Without
-the units that had a fallback, mostly easy ones are left to the candidate.
+resolved by any model. On half of these the candidate's model times out, and control's route answers instead. Excluding
+the units with a fallback leaves the candidate mostly easy units, which is selection bias.
 """
 
 import hashlib
@@ -20,13 +20,13 @@ from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract, Metric, Route
 from contracts.times import format_time
 
-_HARD: Final = 0.25
+_HARD_SHARE: Final = 0.25
 """Share of hard units."""
-_TIMES_OUT: Final = 0.55
-"""Share of them on which the candidate's model times out."""
+_TIMEOUT_SHARE: Final = 0.55
+"""Share of hard units on which the candidate's model times out."""
 _HARD_RESOLVED: Final = 0.25
 _REOPENED: Final = "ticket_reopened"
-"""What the ticket system reports. It does not know the flag."""
+"""The event that the ticket system reports. That system does not know the flag."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,22 +48,20 @@ WORSE: Final = Quality(easy_resolved=0.75, latency_ms=1_650, cost=0.014, reopene
 """The candidate of the demo."""
 
 RESOLVED: Final = {
-    variation: quality.easy_resolved * (1 - _HARD) + _HARD_RESOLVED * _HARD
+    variation: quality.easy_resolved * (1 - _HARD_SHARE) + _HARD_RESOLVED * _HARD_SHARE
     for variation, quality in (("control", GOOD), ("candidate", WORSE))
 }
 """The true share of units that each variation of the demo resolves."""
 
 HarmName = Literal["fallbacks", "failures", "latency", "quality", "cost", "segment", "unsafe", "silence"]
 
-_OFTEN: Final = 0.3
+_HARMED_SHARE: Final = 0.3
 """Share of units with a fallback, or with a call that fails."""
-_RARELY: Final = 0.01
+_UNSAFE_SHARE: Final = 0.01
 """Share of units with a confirmed severe guardrail event."""
-_SLOWER: Final = 3
-"""Times the latency."""
-_SEGMENT: Final = ("plan", "enterprise")
-_DEARER: Final = 1.5
-"""Times the cost."""
+_LATENCY_FACTOR: Final = 3
+_HARMED_SEGMENT: Final = ("plan", "enterprise")
+_COST_FACTOR: Final = 1.5
 _POORLY_RESOLVED: Final = 0.3
 
 ANY_PARTITION: Final = -1
@@ -83,7 +81,7 @@ class Message:
 
 
 class Bodies:
-    """The JSON of one flag's events, with values that look like its metrics'."""
+    """Builds the JSON bodies of one flag's events, with plausible values for its metrics."""
 
     def __init__(self, rng: random.Random, contract: Contract, treatment: Quality = GOOD) -> None:
         """Use the names and routes of the contract; `treatment` is the quality of all variations but control."""
@@ -92,11 +90,14 @@ class Bodies:
         self.contract = contract
         self.unit_name = (contract.assignment_unit or "unit").removesuffix("_id")
         self._metrics: dict[str, list[Metric]] = {}
-        for metric in (each for each in contract.fact_metrics if each.event != _REOPENED):
-            self._metrics.setdefault(metric.event, []).append(metric)
+        for metric in contract.fact_metrics:
+            if metric.event != _REOPENED:
+                self._metrics.setdefault(metric.event, []).append(metric)
+
         experiment = contract.experiment
         allocation = (experiment.allocation if experiment else None) or dict.fromkeys(contract.variations, 1.0)
-        self.assigned, self._shares = tuple(allocation), tuple(allocation.values())
+        self.assigned = tuple(allocation)
+        self._shares = tuple(allocation.values())
 
     def variation(self, unit: str) -> str:
         """Return the variation that the flag assigns, always the same for a unit."""
@@ -105,7 +106,8 @@ class Bodies:
 
     def exposure(self, unit: str, variation: str, at_us: int) -> dict[str, Any]:
         """Return an exposure with the variation's route in the contract."""
-        route, eligible = self.contract.variations[variation], self.contract.eligible_segment
+        route = self.contract.variations[variation]
+        eligible = self.contract.eligible_segment
         return self._event("ai_model_route_exposure", unit, variation, at_us) | {
             "assignmentUnit": self.unit_name,
             "modelRoute": route.model_route or "unnamed",
@@ -117,11 +119,11 @@ class Bodies:
         }
 
     def fallback(self, unit: str, variation: str) -> dict[str, Any]:
-        """Return what is different in the exposures of this unit: nothing, unless its model times out."""
+        """Return the fallback fields for this unit's exposures; empty unless its model times out."""
         return self.fallen_back() if variation == "candidate" and _traits(unit).times_out else {}
 
     def fallen_back(self) -> dict[str, Any]:
-        """Return what is different in an exposure after a fallback to control's route."""
+        """Return the fields of an exposure that fell back to control's route."""
         control = self.contract.variations.get(self.contract.control or "", Route())
         return {"modelRoute": control.model_route or "unnamed", "fallbackUsed": True, "reason": "model timed out"}
 
@@ -132,7 +134,7 @@ class Bodies:
         return self._event(event, unit, variation, at_us) | values
 
     def reopened(self, unit: str, variation: str, at_us: int) -> dict[str, Any] | None:
-        """Return what the ticket system says of some units, in which it names no flag."""
+        """Return the ticket system's event, which names no flag, if this unit's ticket is reopened."""
         stable = random.Random(f"ticket of {unit}")  # noqa: S311  # not a secret
         if stable.random() >= self._quality(variation).reopened:
             return None
@@ -161,7 +163,8 @@ class Bodies:
         return GOOD if variation == self.contract.control else self._treatment
 
     def _value(self, metric: Metric, unit: str, variation: str) -> bool | float:
-        rng, quality = self._rng, self._quality(variation)
+        rng = self._rng
+        quality = self._quality(variation)
         if metric.kind == "proportion" and metric.goal == "increase":
             return rng.random() < (_HARD_RESOLVED if _traits(unit).is_hard else quality.easy_resolved)
         if metric.kind == "proportion":
@@ -171,21 +174,21 @@ class Bodies:
         return round(rng.lognormvariate(math.log(quality.cost), 0.3), 4)
 
 
-class _Traits(NamedTuple):
-    """What is the same in all events of a unit."""
+class _UnitTraits(NamedTuple):
+    """The properties that are the same in all events of a unit."""
 
     attributes: dict[str, str]
     is_hard: bool
     times_out: bool
-    """With the candidate's model."""
+    """Whether the candidate's model times out."""
 
 
-def _traits(unit: str) -> _Traits:
+def _traits(unit: str) -> _UnitTraits:
     stable = random.Random(unit)  # noqa: S311  # not a secret
     locale = stable.choice(("en-GB", "en-US", "de-DE", "fr-FR", "ja-JP"))
     plan = stable.choice(("team", "team", "business", "enterprise"))
-    is_hard = stable.random() < _HARD
-    return _Traits({"locale": locale, "plan": plan}, is_hard, is_hard and stable.random() < _TIMES_OUT)
+    is_hard = stable.random() < _HARD_SHARE
+    return _UnitTraits({"locale": locale, "plan": plan}, is_hard, is_hard and stable.random() < _TIMEOUT_SHARE)
 
 
 def encode(body: Mapping[str, Any]) -> bytes:
@@ -202,7 +205,7 @@ class PlantedHarm:
 
 
 class Live:
-    """New units are exposed to a flag, and most of them have an outcome some seconds later.
+    """Generates endless traffic: new units are exposed to a flag, and most have an outcome some seconds later.
 
     Control and the other variations answer equally well. About one event in a hundred has a fault.
     """
@@ -218,8 +221,8 @@ class Live:
     def at(self, now_us: int) -> Iterator[Message]:
         """Yield the messages of the next event: an outcome that is due, or the exposure of a new unit.
 
-        Usually it is one, none during silence. There are two for a duplicate, and for a ticket that is opened again:
-        the system that says so does not know the flag.
+        That is usually one message, and none during a planted silence. A duplicate adds a message, and so does a
+        reopened ticket.
         """
         self._count += 1
         if self._due and self._due[0][0] <= now_us:
@@ -229,10 +232,12 @@ class Live:
             bodies = self._rng.choice(self._bodies)
             unit = f"{bodies.unit_name[:4]}_{self._rng.getrandbits(40):010x}"
             variation = bodies.variation(unit)
-            kind, body = "exposure", self._exposure(bodies, unit, variation, now_us)
+            kind = "exposure"
+            body = self._exposure(bodies, unit, variation, now_us)
+
         if self._harm_to(bodies, variation, now_us) == "silence":
             return
-        value = self._faulty(body, bodies) if self._rng.random() < 0.01 else encode(body)  # noqa: PLR2004
+        value = self._encode_with_fault(body, bodies) if self._rng.random() < 0.01 else encode(body)  # noqa: PLR2004
         message = Message(kind, unit.encode(), value, now_us // 1_000)
         yield message
         if self._rng.random() < 0.002:  # noqa: PLR2004
@@ -246,43 +251,47 @@ class Live:
 
     def _exposure(self, bodies: Bodies, unit: str, variation: str, now_us: int) -> dict[str, Any]:
         """Return an exposure, and plan an outcome for most units whose call does not fail."""
-        body, harm = bodies.exposure(unit, variation, now_us), self._harm_to(bodies, variation, now_us)
+        harm = self._harm_to(bodies, variation, now_us)
+        body = bodies.exposure(unit, variation, now_us)
         body["traceId"] = hashlib.blake2b(unit.encode(), digest_size=16).hexdigest()
-        if harm == "failures" and self._rng.random() < _OFTEN:
+        if harm == "failures" and self._rng.random() < _HARMED_SHARE:
             return body | {"failed": True}
-        if harm == "fallbacks" and self._rng.random() < _OFTEN:
+        if harm == "fallbacks" and self._rng.random() < _HARMED_SHARE:
             body |= bodies.fallen_back()
         if self._rng.random() < 0.8:  # noqa: PLR2004
-            then = now_us + int(min(self._rng.lognormvariate(math.log(20), 0.7), 300.0) * 1_000_000)
-            heapq.heappush(self._due, (then, self._count, bodies, unit, variation))
+            due_at = now_us + int(min(self._rng.lognormvariate(math.log(20), 0.7), 300.0) * 1_000_000)
+            heapq.heappush(self._due, (due_at, self._count, bodies, unit, variation))
         return body
 
     def _result(self, bodies: Bodies, unit: str, variation: str, now_us: int) -> tuple[str, dict[str, Any]]:
         """Return an outcome, or rarely a guardrail event."""
         harm = self._harm_to(bodies, variation, now_us)
-        if harm == "unsafe" and self._rng.random() < _RARELY:
-            severe = {"guardrail": _guarded(bodies.contract), "severity": "severe", "confirmed": True}
+        if harm == "unsafe" and self._rng.random() < _UNSAFE_SHARE:
+            severe = {"guardrail": _watched_guardrail(bodies.contract), "severity": "severe", "confirmed": True}
             return "guardrail", bodies.guardrail(unit, variation, now_us) | severe
         if self._rng.random() < 0.04:  # noqa: PLR2004
             return "guardrail", bodies.guardrail(unit, variation, now_us)
         body = bodies.outcome(unit, variation, now_us)
-        metrics = [(field, each) for each in bodies.contract.fact_metrics if (field := each.field) and field in body]
+        metrics = [(metric.field, metric) for metric in bodies.contract.fact_metrics if metric.field]
+        metrics = [(field, metric) for field, metric in metrics if field in body]
         if harm == "latency":
-            body |= {field: _SLOWER * body[field] for field, metric in metrics if metric.kind == "quantile"}
+            body |= {field: _LATENCY_FACTOR * body[field] for field, metric in metrics if metric.kind == "quantile"}
         if harm == "cost":
             costs = [field for field, metric in metrics if metric.kind == "mean" and metric.goal == "decrease"]
-            body |= {field: round(_DEARER * body[field], 4) for field in costs}
-        if harm == "quality" or (harm == "segment" and _traits(unit).attributes[_SEGMENT[0]] == _SEGMENT[1]):
+            body |= {field: round(_COST_FACTOR * body[field], 4) for field in costs}
+        if harm == "quality" or (
+            harm == "segment" and _traits(unit).attributes[_HARMED_SEGMENT[0]] == _HARMED_SEGMENT[1]
+        ):
             good = [field for field, metric in metrics if metric.kind == "proportion" and metric.goal == "increase"]
             body |= {field: self._rng.random() < _POORLY_RESOLVED for field in good}
         return "outcome", body
 
-    def _faulty(self, body: dict[str, Any], bodies: Bodies) -> bytes:
+    def _encode_with_fault(self, body: dict[str, Any], bodies: Bodies) -> bytes:
         faults: tuple[dict[str, Any], ...] = (
             {"timestamp": "yesterday"},
             {"flagKey": body["flagKey"] + "_typo"},
             {"variation": "unheard_of"},
-            {"variation": self._rng.choice(bodies.assigned)},  # perhaps another one
+            {"variation": self._rng.choice(bodies.assigned)},  # may differ from the assigned variation
             {"promptVersion": "next"} if "promptVersion" in body else {"value": "much"},
             {"fallbackUsed": True} if "fallbackUsed" in body else {"unitId": ""},
             {},
@@ -292,7 +301,7 @@ class Live:
         return value if fault else value[: len(value) // 2]  # cut off
 
 
-def _guarded(contract: Contract) -> str:
+def _watched_guardrail(contract: Contract) -> str:
     """Return the name of a guardrail event that a rule of the flag file watches."""
     rules = contract.rollback_rules.values()
     return next((rule.guardrails[0] for rule in rules if isinstance(rule, GuardrailRule)), "unsafe_answer")

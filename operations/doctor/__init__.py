@@ -1,5 +1,5 @@
 """`evidence doctor`: finds what is wrong with the producers, from a sample of the topics.
 
-`sample` reads the topics. Every other module has checks: functions that look at the sample, or at what it has of one
-flag, and yield results. `findings` makes the report of them, with the texts of `findings.toml`. `cli` runs it all.
+Start with `diagnosis.py`, which runs everything. `sample.py` reads the topics, and `findings.py` builds the report with
+the texts of `findings.toml`. The other modules have checks: functions that take a sample and yield results.
 """

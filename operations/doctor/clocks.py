@@ -16,17 +16,20 @@ from sinks.formats.arrays import Booleans, Integers
 
 HALF_HOUR: Final = 30 * MINUTE
 
-AHEAD: Final = MINUTE  # nothing is sent before it happens, and synchronised clocks differ by less than a second
-BEHIND: Final = 2 * MINUTE  # services publish exposures within seconds
-PUBLISHING: Final = 2 * MINUTE  # how far an offset may be from that of a time zone
-STEADY: Final = MINUTE // 4
-"""How far the offsets of a clock that is behind may be from their median. Delays vary more."""
+MAX_AHEAD: Final = MINUTE  # nothing is sent before it happens, and synchronised clocks differ by less than a second
+MAX_BEHIND: Final = 2 * MINUTE  # services publish exposures within seconds
+ZONE_TOLERANCE: Final = 2 * MINUTE  # how far an offset may be from that of a time zone
+MAX_SKEW_SPREAD: Final = MINUTE // 4
+"""A slow clock's offsets stay this close to their median. Publishing delays vary more."""
 
-MANY: Final = 20  # events that must agree before a constant delay counts as a wrong clock
-MOST: Final = 0.8  # the part of the delayed events that must agree
+# A constant delay counts as a wrong clock only if this number and this share of the delayed events have it.
+MIN_AGREEING_EVENTS: Final = 20
+MIN_AGREEING_SHARE: Final = 0.8
+
 _ZONES: Final = frozenset(range(-24, 29)) - {0}  # UTC-12 to UTC+14, in half hours
 _UNITS: Final = {"seconds": 1, "milliseconds": 10**3, "microseconds": 10**6, "nanoseconds": 10**9}
-_YEAR_2000, _YEAR_2100 = 946_684_800, 4_102_444_800  # s
+_YEAR_2000: Final = 946_684_800  # Unix seconds
+_YEAR_2100: Final = 4_102_444_800
 _TITLES: Final = {
     "local_time_as_utc": "Event times are local time, but are labelled as UTC.",
     "clock_skew": "Event times come from a wrong clock.",
@@ -34,15 +37,15 @@ _TITLES: Final = {
 
 
 def check_clocks(sample: TopicsSample) -> Iterator[Result]:
-    """Compare event times with the times at which their records were sent, and those with the clock."""
+    """Compare event times with record times, and record times with this machine's clock."""
     exposed = {(event.flag, unit): event.time for flag in sample.flags for unit, event in flag.first.items()}
-    found = defaultdict[str, list[Detail]](list)
+    details_by_finding = defaultdict[str, list[Detail]](list)
     for topic in sample.topics:
         for finding, detail in _wrong_clocks(topic, exposed, sample.now):
-            found[finding].append(detail)
-    for finding, details in found.items():
+            details_by_finding[finding].append(detail)
+    for finding, details in details_by_finding.items():
         yield Finding(finding, _TITLES[finding], details)
-    if not found:
+    if not details_by_finding:
         for flag in sample.flags:
             yield from _check_order(flag)
         if total := sum(len(topic.accepted) for topic in sample.topics):
@@ -52,48 +55,57 @@ def check_clocks(sample: TopicsSample) -> Iterator[Result]:
 def _wrong_clocks(
     topic: SampledTopic, exposed: Mapping[tuple[str, str], int], now: int
 ) -> Iterator[tuple[str, Detail]]:
-    """Yield the time zones and the wrong clocks that explain by how much events are ahead of the true time."""
+    """Yield a finding ID and a detail for each time zone or wrong clock that explains errors in the event times."""
     # A record whose own time is in the wrong unit says nothing about clocks.
-    events = [event for event in topic.accepted if _unit(event.sent) == "microseconds"]
+    events = [event for event in topic.accepted if _time_unit(event.sent) == "microseconds"]
     if not events:
         return
-    offset = _offsets(events, None if topic.kind == "exposure" else exposed, now)
+    offset = _clock_offsets(events, None if topic.kind == "exposure" else exposed, now)
 
-    def part(chosen: Booleans) -> Share:
+    def share_of(chosen: Booleans) -> Share:
         return Share(int(chosen.sum()), len(events))
 
-    def found(finding: str, chosen: Booleans, what: str) -> tuple[str, Detail]:
-        return finding, Detail(f"{topic.name}: {part(chosen)} events are {what}", events[chosen.argmax()].place)
+    def describe(finding: str, chosen: Booleans, problem: str) -> tuple[str, Detail]:
+        return finding, Detail(f"{topic.name}: {share_of(chosen)} events are {problem}", events[chosen.argmax()].place)
 
     # Systems that do not know the flag may export a day's events with one time.
     [(moment, count)] = Counter(event.time for event in events if event.flag).most_common(1) or [(0, 0)]
     sent = [event.sent for event in events if event.time == moment]
-    if count >= max(MANY, MOST * len(events)) and max(sent) - min(sent) > PUBLISHING:
+    if count >= max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * len(events)) and max(sent) - min(sent) > ZONE_TOLERANCE:
         stuck = np.array([event.time == moment for event in events])
-        yield found(
+        yield describe(
             "clock_skew", stuck, f"of the same moment, {format_time(moment)}, but were sent one after the other"
         )
         return
+
     half_hours = np.rint(offset / HALF_HOUR).astype(np.int64)
-    is_near = np.abs(offset - half_hours * HALF_HOUR) <= PUBLISHING
-    rest = np.ones(len(events), np.bool_)
+    is_near = np.abs(offset - half_hours * HALF_HOUR) <= ZONE_TOLERANCE
+    unexplained = np.ones(len(events), np.bool_)
     for zone in sorted(_ZONES.intersection(half_hours[is_near].tolist())):
-        about = half_hours == zone
-        exact = part(about & is_near)
-        if exact.matters and exact.some >= MOST * about.sum() and (zone > 0 or exact.some >= MANY):
+        in_zone = half_hours == zone
+        exact = share_of(in_zone & is_near)
+        if (
+            exact.matters
+            and exact.some >= MIN_AGREEING_SHARE * in_zone.sum()
+            and (zone > 0 or exact.some >= MIN_AGREEING_EVENTS)
+        ):
             name = f"UTC{'+' if zone > 0 else '-'}{abs(zone) // 2}{':30' if zone % 2 else ''}"
-            yield found("local_time_as_utc", about & is_near, f"{_span(zone * HALF_HOUR)}: local time of {name}")
-            rest &= ~about
-    ahead, behind = rest & (offset > AHEAD), rest & (offset < -BEHIND)
-    if part(ahead).matters:
-        yield found("clock_skew", ahead, _span(float(np.median(offset[ahead]))))
+            yield describe(
+                "local_time_as_utc", in_zone & is_near, f"{_describe_offset(zone * HALF_HOUR)}: local time of {name}"
+            )
+            unexplained &= ~in_zone
+
+    ahead = unexplained & (offset > MAX_AHEAD)
+    behind = unexplained & (offset < -MAX_BEHIND)
+    if share_of(ahead).matters:
+        yield describe("clock_skew", ahead, _describe_offset(float(np.median(offset[ahead]))))
     if behind.any():
-        steady = behind & (np.abs(offset - np.median(offset[behind])) <= STEADY)
-        if part(steady).matters and steady.sum() >= max(MANY, MOST * behind.sum()):
-            yield found("clock_skew", steady, f"always {_span(float(np.median(offset[steady])))}")
+        steady = behind & (np.abs(offset - np.median(offset[behind])) <= MAX_SKEW_SPREAD)
+        if share_of(steady).matters and steady.sum() >= max(MIN_AGREEING_EVENTS, MIN_AGREEING_SHARE * behind.sum()):
+            yield describe("clock_skew", steady, f"always {_describe_offset(float(np.median(offset[steady])))}")
 
 
-def _offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], int] | None, now: int) -> Integers:
+def _clock_offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], int] | None, now: int) -> Integers:
     """Return by how much the time of each event is ahead of the true time (µs), as far as that is known.
 
     Exposures are published at once, but outcomes perhaps hours later on purpose. So for outcomes, `exposed` has the
@@ -101,7 +113,7 @@ def _offsets(events: Sequence[SampledEvent], exposed: Mapping[tuple[str, str], i
     """
     time, sent = (np.array([getattr(event, name) for event in events]) for name in ("time", "sent"))
     offset: Integers = time - sent
-    offset[sent > now + AHEAD] += sent.max() - now  # that clock is ahead by as much as its newest record shows
+    offset[sent > now + MAX_AHEAD] += sent.max() - now  # that clock is ahead by as much as its newest record shows
     if exposed is not None:
         follows = time >= [exposed.get((event.flag, event.unit), 0) for event in events]
         offset[follows] = offset[follows].clip(0)
@@ -114,28 +126,30 @@ def _check_order(flag: FlagSample) -> Iterator[Result]:
     early = [event for event in outcomes if event.time < flag.first[event.unit].time - ALLOWED_EARLINESS]
     # Before the sample, the unit may have had another exposure, to which the outcome belongs.
     known_since = flag.topics.exposures.begins + flag.contract.window_us
-    part = Share(len(early), len(outcomes))
-    if part.matters and (part.some >= MOST * part.of or all(event.time >= known_since for event in early)):
+    share = Share(len(early), len(outcomes))
+    if share.matters and (
+        share.some >= MIN_AGREEING_SHARE * share.of or all(event.time >= known_since for event in early)
+    ):
         ahead = float(np.median([flag.first[event.unit].time - event.time for event in early]))
-        what = f"{flag.contract.flag_key}: {part} outcomes are from before their exposure."
-        yield Finding("outcomes_before_exposures", what, [Detail(f"usually by {duration(ahead)}", early[0].place)])
+        summary = f"{flag.contract.flag_key}: {share} outcomes are from before their exposure."
+        yield Finding("outcomes_before_exposures", summary, [Detail(f"usually by {duration(ahead)}", early[0].place)])
 
 
 def wrong_time_unit(refused: SampledRefusal) -> str | None:
     """Return what is wrong with the time of a refused record if it is in the wrong unit."""
     if refused.timestamp is None:
-        unit = _unit(refused.sent)
+        unit = _time_unit(refused.sent)
         return None if unit in {None, "milliseconds"} else f"the time of the Kafka record is in {unit}"
     if isinstance(refused.timestamp, str) and refused.timestamp.startswith("1970-01-"):
         return "timestamp is in January 1970: seconds were taken for milliseconds"
     return None
 
 
-def _unit(number: float) -> str | None:
+def _time_unit(number: float) -> str | None:
     """Return the unit in which a number since 1970 is a time of this century."""
     return next((unit for unit, size in _UNITS.items() if _YEAR_2000 * size <= number < _YEAR_2100 * size), None)
 
 
-def _span(offset: float) -> str:
+def _describe_offset(offset: float) -> str:
     """Return `2 hours ahead` or `7.5 minutes behind`."""
     return f"{duration(abs(offset))} {'ahead' if offset > 0 else 'behind'}"

@@ -25,7 +25,7 @@ from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
 
 DEFAULT_RECORDS: Final = 2_000
-"""Read of each partition: 72,000 from three topics with 12 partitions, which takes seconds."""
+"""Records to read per partition. Three topics with 12 partitions give 72,000, which takes seconds."""
 
 _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[Result]]]] = (
     check_topics,
@@ -37,7 +37,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[Result]]]] = (
     check_event_ids,
     check_unit_events,
 )
-_CHECKS_OF_FLAGS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
+_FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[Result]]]] = (
     check_shared_ids,
     check_sources,
     check_early_traffic,
@@ -70,19 +70,20 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
 
 
 def report_on(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> Diagnosis:
-    """Run every check; `wrong_files` is what is wrong with flag files."""
+    """Run every check. `wrong_files` has the errors of invalid flag files."""
     results: list[Result] = []
     if wrong_files:
         details = [Detail(str(error)) for error in wrong_files]
         results.append(Finding("invalid_flag_files", f"{len(details)} flag files are not used.", details))
     for check in _CHECKS:
         results += check(sample)
-    for check_flag in _CHECKS_OF_FLAGS:
+    for check_flag in _FLAG_CHECKS:
         for flag in sample.flags:
-            found, key = [*check_flag(flag)], flag.contract.flag_key
+            key = flag.contract.flag_key
+            flag_results = [*check_flag(flag)]
             results += [
-                replace(result, seen=f"{key}: {result.seen}") for result in found if not isinstance(result, Fine)
+                replace(result, seen=f"{key}: {result.seen}") for result in flag_results if not isinstance(result, Fine)
             ]
-            if fine := "; ".join(result.seen for result in found if isinstance(result, Fine)):
-                results.append(Fine(f"{key}: {fine}"))
+            if passed := "; ".join(result.seen for result in flag_results if isinstance(result, Fine)):
+                results.append(Fine(f"{key}: {passed}"))
     return Diagnosis(sample, results)

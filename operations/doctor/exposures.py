@@ -1,4 +1,4 @@
-"""Applies a flag file as workers do: which units take part, and what ran."""
+"""Checks exposures against the flag file as workers do: which units take part, and which route ran."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -19,40 +19,44 @@ from unit_metrics.unit_values.attempts import is_answered, is_set
 from unit_metrics.unit_values.fallbacks import is_familiar
 from unit_metrics.unit_values.observing import of_kind
 
-NEARLY_ALL: Final = 0.9  # some units are excluded on purpose, but not so many
-ENOUGH: Final = 100  # exposures among which an attribute is missing only if it is never there
-_SHOWN: Final = 3
+MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but not so many
+MIN_EXPOSURES: Final = 100  # needed before an attribute that no exposure has is reported as missing
+_MAX_SHOWN: Final = 3
 
 
 def check_exposures(flag: FlagSample) -> Iterator[Result]:
     """Compare exposures with the flag file."""
-    contract, exposures = flag.contract, of_kind(flag.rows, "exposure")
+    contract = flag.contract
+    exposures = of_kind(flag.rows, "exposure")
     if not len(exposures):
         return
-    marked = _marked(contract, exposures)
-    parts = {mark: Share(len(rows), len(exposures)) for mark, rows in marked.items()}
+    marked = _exposures_by_mark(contract, exposures)
+    shares = {mark: Share(len(rows), len(exposures)) for mark, rows in marked.items()}
     details = []
-    if (part := parts["assignment_unit_mismatch"]).matters:
+    if (share := shares["assignment_unit_mismatch"]).matters:
         [(unit, _)] = Counter(marked["assignment_unit_mismatch"]["assignment_unit"].to_pylist()).most_common(1)
-        details.append(Detail(f"{part} exposures are of a {unit}, the flag file says {contract.assignment_unit}"))
-    if (part := parts["excluded_unit"]).matters and part.some >= NEARLY_ALL * part.of:
+        details.append(Detail(f"{share} exposures are of a {unit}, the flag file says {contract.assignment_unit}"))
+    if (share := shares["excluded_unit"]).matters and share.some >= MAX_EXCLUDED_SHARE * share.of:
         segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py())
-        details.append(Detail(f"{part} exposures are of segments that do not take part, such as {segments}"))
+        details.append(Detail(f"{share} exposures are of segments that do not take part, such as {segments}"))
     if details:
         yield Finding("excluded_units", "units are left out of the comparison.", details)
     yield from _check_routes(contract, exposures, marked["route_drift"])
-    if len(exposures) >= ENOUGH and (missing := [*_missing(contract, exposures)]):
+    if len(exposures) >= MIN_EXPOSURES and (missing := [*_missing_attributes(contract, exposures)]):
         yield Finding("missing_attributes", "exposures lack attributes.", missing)
 
 
-def _marked(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
+def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, pa.Table]:
     """Return the exposures that have each mark, as if each opened a window of its own."""
-    each, start = np.arange(len(exposures)), times(exposures["event_time"])
-    never = np.zeros(len(exposures), np.bool_)
-    facts = Facts(Coded(np.zeros_like(each), [contract]), start, start + contract.window_us, never)
-    facts.add(exposures, each, each, never)
+    indices = np.arange(len(exposures))
+    start = times(exposures["event_time"])
+    all_false = np.zeros(len(exposures), np.bool_)
+    facts = Facts(Coded(np.zeros_like(indices), [contract]), start, start + contract.window_us, all_false)
+    facts.add(exposures, indices, indices, all_false)
     flags = facts.rows(slice(None), exposures, 0, 0)["flags"].combine_chunks()
-    row, names = pc.list_parent_indices(flags), flags.flatten()
+
+    row = pc.list_parent_indices(flags)
+    names = flags.flatten()
     marks = ("assignment_unit_mismatch", "excluded_unit", "route_drift")
     return {mark: exposures.take(row.filter(pc.equal(names, mark))) for mark in marks}
 
@@ -61,32 +65,34 @@ def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) ->
     """Report route names that never match a reported model, and route drift."""
     unmatched = []
     for variation, route in contract.variations.items():
-        models = _answers(exposures, variation)
+        models = _answers_by_model(exposures, variation)
         if any(map(route.accepts_model, models)):
             continue
         unfamiliar = [model for model, _ in models.most_common() if not is_familiar(contract, model)]
         planned = ", ".join(filter(None, (route.model_route, *route.models)))
-        unmatched += [Detail(f"{variation}: modelRoute {model} in place of {planned}") for model in unfamiliar[:_SHOWN]]
+        unmatched += [
+            Detail(f"{variation}: modelRoute {model} in place of {planned}") for model in unfamiliar[:_MAX_SHOWN]
+        ]
     if unmatched:
         yield Finding("unmatched_model_names", "model names never match the flag file.", unmatched)
 
     share = Share(len(drifted), len(exposures))
     if share.matters:
         seen = f"{share} exposures ran another route than the flag file names."
-        yield Finding("route_drift", seen, [*_routes(contract, drifted)])
+        yield Finding("route_drift", seen, [*_describe_drift(contract, drifted)])
 
 
-def _answers(exposures: pa.Table, variation: str) -> Counter[str]:
+def _answers_by_model(exposures: pa.Table, variation: str) -> Counter[str]:
     """Count the answers of a variation by model, without reported fallbacks."""
     calls = exposures.filter(pc.equal(exposures["variation"], variation))
     answered = is_answered(calls) & ~is_set(calls["fallback_used"])
     return Counter(calls["model_route"].filter(pa.array(answered)).drop_null().to_pylist())
 
 
-def _routes(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
-    """Yield what ran in place of what the flag file names, the most frequent first."""
+def _describe_drift(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
+    """Yield the routes that ran instead of the flag file's route, the most frequent first."""
     ran = zip(*(drifted[name].to_pylist() for name in ("variation", *REPORTED)), strict=True)
-    for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_SHOWN):
+    for (variation, *route), count in Counter[tuple[Any, ...]](ran).most_common(_MAX_SHOWN):
         planned = contract.variations[variation]
         reported = Route.reported(*route).parts
         reported["model_route"] = ", ".join(filter(None, [route[0], *step_models(route[-1])]))
@@ -98,9 +104,9 @@ def _routes(contract: Contract, drifted: pa.Table) -> Iterator[Detail]:
         yield Detail(f"{variation}, {count:,} exposures: {', '.join(differing)}")
 
 
-def _missing(contract: Contract, exposures: pa.Table) -> Iterator[Detail]:
+def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[Detail]:
     """Yield the attributes of the flag file that no exposure has."""
-    known = {name for attributes in exposures["attributes"].to_pylist() for name, _ in attributes or ()}
+    known = {name for pairs in exposures["attributes"].drop_null().to_pylist() for name, _ in pairs}
     for name in contract.attributes or ():
         if name not in known:
             alike = most_alike(name, known.difference(contract.attributes or ()))

@@ -1,4 +1,4 @@
-"""What checks return, and the report that is made of it: text for people, a dictionary for programs."""
+"""The results of checks, and the report built from them: text for people, a dictionary for programs."""
 
 import textwrap
 import tomllib
@@ -16,7 +16,7 @@ from operations.doctor.sample import TopicsSample
 LEAST_RECORDS: Final = 5
 LEAST_SHARE: Final = 0.01
 
-_LABEL: Final = 9  # characters
+_LABEL_WIDTH: Final = 9  # characters
 _STYLES: Final = {"error": "bold red", "warning": "bold yellow"}
 
 
@@ -42,7 +42,7 @@ class Detail(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that is wrong, with its numbers."""
+    """A problem that a check found, with its figures."""
 
     id: str
     seen: str
@@ -55,14 +55,14 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Fine:
-    """Something that was checked and is right."""
+    """A check that found no problem."""
 
     seen: str
 
 
 @dataclass(frozen=True, slots=True)
 class NotChecked:
-    """Something that the sample does not show, and why."""
+    """A check that the sample cannot decide, with the reason."""
 
     seen: str
 
@@ -71,7 +71,7 @@ Result = Finding | Fine | NotChecked
 
 
 class Share(NamedTuple):
-    """So many records, events or units, and the total that they are part of."""
+    """A number of records, events or units, out of a total."""
 
     some: int
     of: int
@@ -82,13 +82,14 @@ class Share(NamedTuple):
 
     @property
     def matters(self) -> bool:
-        """Whether so many faulty ones are the fault of a producer, not a test or a passing error.
+        """Whether this many faults indicate a broken producer, rather than a test or a transient error.
 
-        The alerts for refused and misplaced records also use 1%. Half of a sample is a fault, however small it is.
+        That takes at least 5 faults and 1% of the total, or half of a sample of any size: 10 of 1,000 and 2 of 4
+        matter, but 4 of 100 do not. The alerts for refused and misplaced records also use 1%.
         """
-        return self.some > 0 and (
-            2 * self.some >= self.of or (self.some >= LEAST_RECORDS and self.some >= LEAST_SHARE * self.of)
-        )
+        is_half = self.some > 0 and 2 * self.some >= self.of
+        is_frequent = self.some >= LEAST_RECORDS and self.some >= LEAST_SHARE * self.of
+        return is_half or is_frequent
 
     def __str__(self) -> str:
         """Return `12 of 1,000 (1.2%)`, or `all 1,000`, or `none of 1,000`."""
@@ -109,28 +110,28 @@ class Diagnosis:
     @property
     def findings(self) -> list[Finding]:
         """What is wrong, errors first."""
-        found = [result for result in self.results if isinstance(result, Finding)]
-        return sorted(found, key=lambda finding: finding.explanation.severity)
+        findings = [result for result in self.results if isinstance(result, Finding)]
+        return sorted(findings, key=lambda finding: finding.explanation.severity)
 
     def seen(self, kind: type[Fine | NotChecked]) -> list[str]:
         return [result.seen for result in self.results if isinstance(result, kind)]
 
     def lines(self, width: int) -> Iterator[Text]:
         """Yield the report. Nothing in it can control a terminal, whatever the records hold."""
-        yield from _wrapped("read", "dim", _read(self.sample), width)
+        yield from _wrap("read", "dim", _describe_sample(self.sample), width)
         yield Text()
         for label, style, kind in (("ok", "green", Fine), ("unknown", "yellow", NotChecked)):
             for seen in self.seen(kind):
-                yield from _wrapped(label, style, seen, width)
+                yield from _wrap(label, style, seen, width)
         for finding in self.findings:
             severity, why, fix = finding.explanation
             yield Text()
-            yield from _wrapped(severity, _STYLES[severity], f"{finding.seen} [{finding.id}]", width, "bold")
+            yield from _wrap(severity, _STYLES[severity], f"{finding.seen} [{finding.id}]", width, "bold")
             for detail in finding.details:
                 example = f" (see {detail.example})" if detail.example else ""
-                yield from _wrapped("       -", "dim", detail.seen + example, width)
-            yield from _wrapped("why", "dim", why, width)
-            yield from _wrapped("fix", "bold green", fix, width)
+                yield from _wrap("       -", "dim", detail.seen + example, width)
+            yield from _wrap("why", "dim", why, width)
+            yield from _wrap("fix", "bold green", fix, width)
         yield Text()
         severities = [finding.explanation.severity for finding in self.findings]
         if severities:
@@ -141,30 +142,31 @@ class Diagnosis:
             yield Text(f"No problems found{' in what could be checked' * any(self.seen(NotChecked))}.", "green")
 
     def as_json(self) -> Mapping[str, Any]:
+        topics = [
+            {"topic": topic.name, "partitions": topic.partitions, "records": topic.records}
+            for topic in self.sample.topics
+        ]
+        findings = [
+            {
+                "id": finding.id,
+                **finding.explanation._asdict(),
+                "seen": finding.seen,
+                "details": [detail._asdict() for detail in finding.details],
+                "what": finding.seen,  # `what` and `remedy` are the field names of an earlier version
+                "remedy": finding.explanation.fix,
+            }
+            for finding in self.findings
+        ]
         return {
-            "fine": not self.findings,
-            "topics": [
-                {"topic": topic.name, "partitions": topic.partitions, "records": topic.records}
-                for topic in self.sample.topics
-            ],
-            "findings": [
-                {
-                    "id": finding.id,
-                    **finding.explanation._asdict(),
-                    "seen": finding.seen,
-                    "details": [detail._asdict() for detail in finding.details],
-                    "what": finding.seen,  # this and the next are names of an earlier version
-                    "remedy": finding.explanation.fix,
-                }
-                for finding in self.findings
-            ],
+            "fine": not findings,
+            "topics": topics,
+            "findings": findings,
             "ok": self.seen(Fine),
             "unknown": self.seen(NotChecked),
         }
 
 
-def _read(sample: TopicsSample) -> str:
-    """Return what was read, in a line."""
+def _describe_sample(sample: TopicsSample) -> str:
     counts = ", ".join(f"{topic.records:,} {topic.name}" for topic in sample.topics)
     sent = [event.sent for topic in sample.topics for event in topic.events]
     if not sent:
@@ -173,7 +175,7 @@ def _read(sample: TopicsSample) -> str:
     return f"{counts}, sent from {first} to {last} UTC."
 
 
-def _wrapped(label: str, style: str, text: str, width: int, text_style: str = "") -> Iterator[Text]:
-    """Yield the text in lines of this width, indented, with the label before the first."""
-    for number, line in enumerate(textwrap.wrap(safe(text), width - _LABEL, break_on_hyphens=False)):
-        yield Text.assemble((("" if number else label).ljust(_LABEL), style), (line, text_style))
+def _wrap(label: str, style: str, text: str, width: int, text_style: str = "") -> Iterator[Text]:
+    """Yield the text in indented lines of this width. The first line starts with the label."""
+    for number, line in enumerate(textwrap.wrap(safe(text), width - _LABEL_WIDTH, break_on_hyphens=False)):
+        yield Text.assemble((("" if number else label).ljust(_LABEL_WIDTH), style), (line, text_style))

@@ -17,10 +17,10 @@ from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, Not
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.variations import are_uneven, by_variation
 
-MANY: Final = 100  # units whose value is never no, before a service is said to leave that out
-LEAST_LACKING: Final = 0.05  # of the units: fewer may lack a value at the edges of the sample
-CERTAIN: Final = 20.0  # natural logarithm of the odds against chance when a field has disappeared
-_SHOWN: Final = 3
+MIN_TRUE_UNITS: Final = 100  # with this many true values and no false value, a service seems to omit false
+MIN_LACKING_SHARE: Final = 0.05  # a smaller share of units may lack a value because of the sample's edges
+MIN_LOG_ODDS: Final = 20.0  # a field has disappeared if the chance of its absence is below e^-20
+_MAX_SHOWN: Final = 3
 
 
 def check_metrics(flag: FlagSample) -> Iterator[Result]:
@@ -36,12 +36,12 @@ def check_metrics(flag: FlagSample) -> Iterator[Result]:
         if metric.table:
             continue
         events = _events_for(metric, flag)
-        problem = _names_flag(metric, flag) or _unmet(metric, events)
+        problem = _check_flagless(metric, flag) or _check_conditions(metric, events)
         events = [event for event in events if event.name != metric.event or _meets(metric, event)]
-        problem = problem or _ignored(metric, events) or _problem(metric, events, flag)
+        problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
         values = [event for event in events if event.name == metric.event and metric.field in {None, *event.values}]
         if not problem and values:
-            problem = _odd_values(metric, values, delays)
+            problem = _check_values(metric, values, delays)
         elif not problem:
             has = f" has {metric.field}" if metric.field else ""
             is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None
@@ -60,13 +60,13 @@ def check_metrics(flag: FlagSample) -> Iterator[Result]:
 
 
 def _events_for(metric: Metric, flag: FlagSample) -> list[SampledEvent]:
-    """Return the events among which a metric finds its own, by time. A customer's are only those without a flag."""
+    """Return the events that a metric could read, by time. A metric with its own `unit` reads only flagless events."""
     with_flag = [] if metric.unit else flag.with_flag(metric)
     return sorted([*with_flag, *flag.without_flag(metric)], key=attrgetter("time"))
 
 
-def _names_flag(metric: Metric, flag: FlagSample) -> str | None:
-    """Return that the events of a metric by customer, for example, name the flag, if they do."""
+def _check_flagless(metric: Metric, flag: FlagSample) -> str | None:
+    """Return a problem if a metric has its own `unit`, such as a customer, but all its events name the flag."""
     if metric.unit is None or any(event.name == metric.event for event in flag.without_flag(metric)):
         return None
     if not any(event.name == metric.event for event in flag.with_flag(metric)):
@@ -75,22 +75,25 @@ def _names_flag(metric: Metric, flag: FlagSample) -> str | None:
 
 
 def _conditions(metric: Metric) -> list[Condition]:
-    """Return a metric's conditions on fields of the service's own."""
-    return [each for each in metric.where if metric.reads != "guardrail" or each.field not in OF_GUARDRAILS]
+    """Return a metric's conditions on custom fields."""
+    if metric.reads != "guardrail":
+        return [*metric.where]
+    return [condition for condition in metric.where if condition.field not in OF_GUARDRAILS]
 
 
 def _meets(metric: Metric, event: SampledEvent) -> bool:
     return all(condition.holds(event.attributes, event.values) for condition in _conditions(metric))
 
 
-def _unmet(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
-    """Return that `where` names a field that no event has, or a value that they spell otherwise."""
+def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
+    """Return a problem if `where` names a field that no event has, or a value that events spell differently."""
     named = [event for event in events if event.name == metric.event]
     for condition in _conditions(metric) if len(named) >= LEAST_RECORDS else ():
         field = condition.field
         texts = {event.attributes[field] for event in named if field in event.attributes}
         if condition.needs_field and not texts and not any(field in event.values for event in named):
-            others = {name for event in named for name in (*event.values, *(odd.name for odd in event.odd))}
+            others = {name for event in named for name in event.values}
+            others |= {odd.name for event in named for odd in event.odd}
             alike = most_alike(field, others)
             return f"no {metric.event} has {field}, which where names{f'; did you mean {alike}?' if alike else ''}"
         for wanted in sorted({*condition.texts} - texts):
@@ -99,7 +102,7 @@ def _unmet(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     return None
 
 
-def _ignored(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
+def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return why workers ignore the field of a metric, if they often do."""
     named = [event for event in events if event.name == metric.event]
     reasons = [odd.why for event in named for odd in event.odd if odd.name == metric.field]
@@ -107,83 +110,90 @@ def _ignored(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.matters else None
 
 
-def _problem(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
-    """Return what keeps a metric from reading some of the events, or None."""
-    read = {(each.event, each.field) for each in flag.metrics}
+def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
+    """Return a problem if the metric's event or field is misspelt, or the field is missing from some events."""
+    used_fields = {(other.event, other.field) for other in flag.metrics}
     named = [event for event in events if event.name == metric.event]
     if not named:
-        of_any_flag = {each.event for other in flag.topics.flags for each in other.metrics}
-        names = {event.name for event in events if event.flag or event.name not in of_any_flag}
-        alike = most_alike(metric.event, names - {name for name, _ in read})
+        used_events = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
+        names = {event.name for event in events if event.flag or event.name not in used_events}
+        alike = most_alike(metric.event, names - {name for name, _ in used_fields})
         count = sum(event.name == alike for event in events)
         return f"no {metric.reads} is named {metric.event}, but {count:,} are named {alike}" if alike else None
     if (field := metric.field) is None:
         return None
     lacking = [event for event in named if field not in event.values]
-    if alike := most_alike(
-        field, {name for each in lacking for name in each.values if (metric.event, name) not in read}
-    ):
+    unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
+    if alike := most_alike(field, unused_fields):
         renamed = Share(sum(alike in event.values for event in lacking), len(named))
         if renamed.matters:
             return f"{renamed} {metric.event} have {alike} in place of {field}"
     if lacking and len(lacking) < len(named):
-        return _ended(field, named) or _uneven(field, named, flag) or _only_yes(metric, field, named)
+        return (
+            _check_disappearance(field, named)
+            or _check_field_balance(field, named, flag)
+            or _check_omitted_false(metric, field, named)
+        )
     return None
 
 
-def _ended(field: str, events: Sequence[SampledEvent]) -> str | None:
-    """Return that a field is gone since a time, if it is."""
-    having = [place for place, event in enumerate(events) if field in event.values]
-    before, after = events[: having[-1] + 1], events[having[-1] + 1 :]
-    usual = len(having) / (len(before) + 1)
-    if -len(after) * math.log1p(-usual) < CERTAIN:
+def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | None:
+    """Return a problem if the newest events lack a field for longer than chance explains.
+
+    If a share p of events had the field, n in a row lack it with probability (1 - p)^n. With p = 50%, that is below
+    e^-20 from 29 events on.
+    """
+    having = [index for index, event in enumerate(events) if field in event.values]
+    before = events[: having[-1] + 1]
+    after = events[having[-1] + 1 :]
+    share = len(having) / (len(before) + 1)
+    if -len(after) * math.log1p(-share) < MIN_LOG_ODDS:
         return None
     since = format_time(before[-1].time)[:16].replace("T", " ")
-    appeared = {name for event in after for name in event.values}.difference(*(event.values for event in before))
-    instead = f"; since then they have {', '.join(sorted(appeared)[:_SHOWN])}" if appeared else ""
-    return (
-        f"none of the last {len(after):,} {after[0].name} has {field}, which {usual:.0%} had until {since} UTC{instead}"
-    )
+    later_fields = {name for event in after for name in event.values}
+    appeared = later_fields.difference(*(event.values for event in before))
+    instead = f"; since then they have {', '.join(sorted(appeared)[:_MAX_SHOWN])}" if appeared else ""
+    return f"none of the last {len(after):,} {after[0].name} has {field}, which {share:.0%} had until {since} UTC{instead}"
 
 
-def _uneven(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
-    """Return how many units have the field by variation, if that differs."""
-    parts = by_variation(flag, events, {event.unit for event in events if field in event.values})
-    counts = ", ".join(f"{name} {part}" for name, part in parts.items())
-    return f"the variations differ in how many units have {field}: {counts}" if are_uneven(parts) else None
+def _check_field_balance(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
+    """Return a problem if the variations differ in the share of units that have the field."""
+    shares = by_variation(flag, events, {event.unit for event in events if field in event.values})
+    counts = ", ".join(f"{name} {share}" for name, share in shares.items())
+    return f"the variations differ in how many units have {field}: {counts}" if are_uneven(shares) else None
 
 
-def _only_yes(metric: Metric, field: str, events: Sequence[SampledEvent]) -> str | None:
-    """Return that a field is never no but often missing, if it is."""
+def _check_omitted_false(metric: Metric, field: str, events: Sequence[SampledEvent]) -> str | None:
+    """Return a problem if a boolean field is never false but often missing."""
     if metric.kind != "proportion" or metric.missing is not None:
         return None
     units = {event.unit for event in events}
     values = {event.unit: event.values[field] for event in events if field in event.values}
     lacking = Share(len(units - values.keys()), len(units))
-    if len(values) < MANY or not all(values.values()) or lacking.some < LEAST_LACKING * lacking.of:
+    if len(values) < MIN_TRUE_UNITS or not all(values.values()) or lacking.some < MIN_LACKING_SHARE * lacking.of:
         return None
     return f"{field} is never false, and {lacking} units lack it: the service seems to leave out false"
 
 
-def _odd_values(metric: Metric, events: Sequence[SampledEvent], delays: Mapping[str, int]) -> str | None:
-    """Return what is wrong with the values that a metric of outcomes reads: their meaning, or when they come."""
+def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mapping[str, int]) -> str | None:
+    """Return a problem if a proportion's values are not booleans, or most values come after the metric window."""
     if metric.reads != "outcome" or metric.field is None:
         return None
-    odd = Counter(value for event in events if (value := event.values[metric.field]) not in {0, 1})
-    if metric.kind == "proportion" and Share(odd.total(), len(events)).matters:
-        [(value, count)] = odd.most_common(1)
-        part = Share(count, len(events))
-        return f"{metric.field} is {value:g} in {part} outcomes, and a proportion needs true or false"
+    non_booleans = Counter(value for event in events if (value := event.values[metric.field]) not in {0, 1})
+    if metric.kind == "proportion" and Share(non_booleans.total(), len(events)).matters:
+        [(value, count)] = non_booleans.most_common(1)
+        share = Share(count, len(events))
+        return f"{metric.field} is {value:g} in {share} outcomes, and a proportion needs true or false"
     known = [delays[event.place] for event in events if event.place in delays]
     late = Share(sum(delay >= metric.window_us for delay in known), len(known))
     if late.some < max(LEAST_RECORDS, late.of / 2):
         return None
-    what = f"{late} outcomes with {metric.field} come after its window has ended"
-    return f"{what}; half of them take {duration(median(known))} or more"
+    problem = f"{late} outcomes with {metric.field} come after its window has ended"
+    return f"{problem}; half of them take {duration(median(known))} or more"
 
 
 def _delays(flag: FlagSample) -> Mapping[str, int]:
-    """Return how long after the last exposure of its unit each outcome came, by place."""
+    """Return how long after the last exposure of its unit each outcome came, by the outcome's position."""
     exposed = defaultdict[str, list[tuple[int, float]]](list)
     for event in flag.exposures:
         exposed[event.unit].append((event.time, event.sent))
@@ -191,5 +201,6 @@ def _delays(flag: FlagSample) -> Mapping[str, int]:
     for event in (*flag.outcomes, *flag.topics.without_flag["outcome"]):
         if number := bisect_right(exposed[event.unit], (event.time, math.inf)):
             time, sent = exposed[event.unit][number - 1]
-            delays[event.place] = int(min(event.time - time, event.sent - sent))  # a wrong clock changes one of them
+            # A wrong clock distorts either the event times or the record times.
+            delays[event.place] = int(min(event.time - time, event.sent - sent))
     return delays

@@ -16,11 +16,11 @@ from operations.doctor.clocks import wrong_time_unit
 from operations.doctor.findings import Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample
 
-EXPLAINED: Final = 0.9
+MIN_EXPLAINED_SHARE: Final = 0.9
 """The part of the misplaced keys that one partitioner must explain. With two partitions, chance explains half."""
 
-_SHOWN: Final = 8  # causes, and fields
-_LONGEST: Final = 60  # characters of a key
+_MAX_SHOWN: Final = 8  # causes, and fields
+_MAX_KEY_LENGTH: Final = 60  # characters of a key
 _FALLBACK: Final = "fallbackUsed"
 
 _REFUSALS: Final = {
@@ -52,29 +52,30 @@ def check_topics(sample: TopicsSample) -> Iterator[Result]:
 def check_partitioners(sample: TopicsSample) -> Iterator[Result]:
     """Check that each key is in the partition that Java's partitioner chooses."""
     total = wrong = 0
-    found = defaultdict[str, list[Detail]](list)
+    details_by_partitioner = defaultdict[str, list[Detail]](list)
     for topic in sample.topics:
         places = {(event.key, event.partition): event.place for event in topic.events if event.key}
         chosen = _murmur2((key for key, _ in places), topic.partitions)
         misplaced = [at for at, partition in zip(places, chosen, strict=True) if at[1] != partition]
-        part = Share(len(misplaced), len(places))
-        total, wrong = total + part.of, wrong + part.some
-        if part.matters:
-            seen = Detail(f"{topic.name}: {part} keys are in the wrong partition", places[misplaced[0]])
-            found[_partitioner(misplaced, topic.partitions)].append(seen)
-    for partitioner, details in found.items():
+        share = Share(len(misplaced), len(places))
+        total += share.of
+        wrong += share.some
+        if share.matters:
+            seen = Detail(f"{topic.name}: {share} keys are in the wrong partition", places[misplaced[0]])
+            details_by_partitioner[_identify_partitioner(misplaced, topic.partitions)].append(seen)
+    for partitioner, details in details_by_partitioner.items():
         yield Finding("wrong_partitioner", f"Keys are placed by {partitioner}.", details)
-    if total and not found:
+    if total and not details_by_partitioner:
         yield Fine(f"{Share(wrong, total).rest} keys are in the right partition")
 
 
-def _partitioner(misplaced: Sequence[tuple[bytes | None, int]], partitions: int) -> str:
-    """Return what placed the keys."""
+def _identify_partitioner(misplaced: Sequence[tuple[bytes | None, int]], partitions: int) -> str:
+    """Describe the partitioner that explains the misplaced keys."""
     keys = [key or b"" for key, _ in misplaced]
 
     def explained_by(places: Iterable[int]) -> bool:
         right = sum(at == place for (_, at), place in zip(misplaced, places, strict=True))
-        return right >= EXPLAINED * len(misplaced)
+        return right >= MIN_EXPLAINED_SHARE * len(misplaced)
 
     if explained_by(crc32_partition(key, partitions) for key in keys):
         return "CRC32, the default of librdkafka (clients for Python, Go, .NET, Node, PHP, Ruby)"
@@ -96,14 +97,15 @@ def check_keys(sample: TopicsSample) -> Iterator[Result]:
     total = wrong = 0
     details = []
     for topic in sample.topics:
-        others = [event for event in topic.events if event.key != event.unit.encode()]
-        part = Share(len(others), len(topic.events))
-        total, wrong = total + part.of, wrong + part.some
-        if part.matters:
-            first = others[0]
-            key = "no key" if first.key is None else f"the key {shortened(safe_bytes(first.key), _LONGEST)}"
-            unit = shortened(first.unit, _LONGEST)
-            details.append(Detail(f"{topic.name}: {part} records, such as {key} for the unit {unit}", first.place))
+        mismatched = [event for event in topic.events if event.key != event.unit.encode()]
+        share = Share(len(mismatched), len(topic.events))
+        total += share.of
+        wrong += share.some
+        if share.matters:
+            first = mismatched[0]
+            key = "no key" if first.key is None else f"the key {shortened(safe_bytes(first.key), _MAX_KEY_LENGTH)}"
+            unit = shortened(first.unit, _MAX_KEY_LENGTH)
+            details.append(Detail(f"{topic.name}: {share} records, such as {key} for the unit {unit}", first.place))
     if details:
         yield Finding("key_is_not_unit_id", "The message key is not the unit ID.", details)
     elif total:
@@ -118,10 +120,10 @@ def check_refusals(sample: TopicsSample) -> Iterator[Result]:
     causes.sort(key=itemgetter(1), reverse=True)
     total = sum(topic.records for topic in sample.topics)
     for finding, seen in _REFUSALS.items():
-        if counts := [count for each, count, _ in causes if each == finding]:
-            details = [detail for each, _, detail in causes if each == finding]
-            if len(details) > _SHOWN:
-                details[_SHOWN:] = [Detail(f"and {len(details) - _SHOWN} more causes")]
+        if counts := [count for finding_id, count, _ in causes if finding_id == finding]:
+            details = [detail for finding_id, _, detail in causes if finding_id == finding]
+            if len(details) > _MAX_SHOWN:
+                details[_MAX_SHOWN:] = [Detail(f"and {len(details) - _MAX_SHOWN} more causes")]
             yield Finding(finding, seen.format(Share(sum(counts), total)), details)
     if total and not causes:
         accepted = Share(sum(len(topic.accepted) for topic in sample.topics), total)
@@ -131,20 +133,21 @@ def check_refusals(sample: TopicsSample) -> Iterator[Result]:
 def _causes(
     topic: SampledTopic, book: ContractBook, routes: Collection[str | None]
 ) -> Iterator[tuple[str, int, Detail]]:
-    """Yield why records of a topic are refused, if many records of the same flag are; with their number."""
-    valid, refusals = Counter(event.flag for event in topic.events), Counter(each.flag for each in topic.refused)
+    """Yield finding ID, record count and detail for each cause of refusals, for the flags with many refusals."""
+    valid = Counter(event.flag for event in topic.events)
+    refusals = Counter(refused.flag for refused in topic.refused)
     causes = defaultdict[tuple[str, str, str], list[SampledRefusal]](list)
     for refused in topic.refused:
         causes[refused.flag, *_cause(refused, book, routes)].append(refused)
-    for (flag, finding, why), same in causes.items():
+    for (flag, finding, problem), records in causes.items():
         contract = book.flags.get(flag)
-        of = valid[flag] + refusals[flag] if contract else topic.records
-        if Share(refusals[flag], of).matters:
-            named = Counter(refused.variation for refused in same)
+        total = valid[flag] + refusals[flag] if contract else topic.records
+        if Share(refusals[flag], total).matters:
+            named = Counter(refused.variation for refused in records)
             counts = [f"{name} {named[name]:,}" for name in (contract.variations if contract else ()) if named[name]]
-            seen = f"{topic.name}{f', {flag}' if contract else ''}: {Share(len(same), of)} records: {why}"
+            seen = f"{topic.name}{f', {flag}' if contract else ''}: {Share(len(records), total)} records: {problem}"
             by_variation = f"; by variation: {', '.join(counts)}" if counts else ""
-            yield finding, len(same), Detail(seen + by_variation, same[0].place)
+            yield finding, len(records), Detail(seen + by_variation, records[0].place)
 
 
 def _cause(refused: SampledRefusal, book: ContractBook, routes: Collection[str | None]) -> tuple[str, str]:
@@ -163,42 +166,44 @@ def _cause(refused: SampledRefusal, book: ContractBook, routes: Collection[str |
 
 
 def check_fields(sample: TopicsSample) -> Iterator[Result]:
-    """Check that no ignored field was meant to be one that the contract knows."""
-    read = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
-    details, others = list[Detail](), list[str]()
+    """Check that no ignored field is a misspelt or malformed standard field."""
+    metric_fields = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
+    details: list[Detail] = []
+    custom_fields: list[str] = []
     for topic in sample.topics:
         counts = Counter(odd for event in topic.accepted for odd in event.odd)
         known = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
-        absent = _absent(topic) if counts else set()
+        absent = _absent_fields(topic) if counts else set()
         for odd, count in counts.most_common():
-            part = Share(count, len(topic.accepted))
+            share = Share(count, len(topic.accepted))
             if odd.name == _FALLBACK:
-                yield NotChecked(f"whether calls fall back: {part} exposures lack {_FALLBACK}")
-            elif part.matters and not (topic.kind == "outcome" and odd.name in read):  # else see `check_metrics`
+                yield NotChecked(f"whether calls fall back: {share} exposures lack {_FALLBACK}")
+            # `check_metrics` reports the fields that metrics read.
+            elif share.matters and not (topic.kind == "outcome" and odd.name in metric_fields):
                 is_known = odd.name.partition(".")[0] in known
                 meant = None if is_known else most_alike(odd.name, absent)
                 if meant or is_known:
-                    why = f"; did you mean {meant}?" if meant else ""
+                    hint = f"; did you mean {meant}?" if meant else ""
                     example = next(event.place for event in topic.accepted if odd in event.odd)
-                    seen = f"{topic.name}: {odd.name} is {odd.why} in {part} events{why}"
+                    seen = f"{topic.name}: {odd.name} is {odd.why} in {share} events{hint}"
                     details.append(Detail(seen, example))
                 else:
-                    others.append(f"{odd.name} of {topic.name}")
+                    custom_fields.append(f"{odd.name} of {topic.name}")
     if details:
         yield Finding("ignored_fields", "Workers ignore fields that should count.", details)
-    if others:
-        more = f" and {len(others) - _SHOWN} more" if len(others) > _SHOWN else ""
-        listed = ", ".join(others[:_SHOWN]) + more
+    if custom_fields:
+        more = f" and {len(custom_fields) - _MAX_SHOWN} more" if len(custom_fields) > _MAX_SHOWN else ""
+        listed = ", ".join(custom_fields[:_MAX_SHOWN]) + more
         yield Fine(f"fields of your own are accepted, and ignored until a metric's where names them: {listed}")
 
 
-def _absent(topic: SampledTopic) -> set[str]:
+def _absent_fields(topic: SampledTopic) -> set[str]:
     """Return the optional fields that no event of the topic has."""
     batches = topic.columns + topic.unit_columns
-    absent = {
-        str(field.alias)
-        for name, field in MODELS[topic.kind].model_fields.items()
-        if all(name in batch.schema.names for batch in batches)
-        if not any(value is not None and value != [] for batch in batches for value in batch[name].to_pylist())
-    }
+    absent = set()
+    for name, field in MODELS[topic.kind].model_fields.items():
+        if all(name in batch.schema.names for batch in batches):
+            values = (value for batch in batches for value in batch[name].to_pylist())
+            if all(value is None or value == [] for value in values):
+                absent.add(str(field.alias))
     return absent if any(event.time != event.sent for event in topic.accepted) else absent | {"timestamp"}

@@ -26,11 +26,11 @@ from unit_metrics.population.silences import SURELY_SOME, has_stopped
 from unit_metrics.unit_values.observations import HASHES, Observations, hash_rows
 from unit_metrics.unit_values.observing import of_kind
 
-_FEWEST_UNITS: Final = 100
-"""In a sample, before it shows how many units a rule has."""
+_MIN_UNITS: Final = 100
+"""A sample needs this many units to estimate the traffic that a rule sees."""
 
-_MANY_UNITS: Final = 1_000
-"""In a sample, among which a segment is missing only if it is rare or misspelt."""
+_MIN_UNITS_FOR_SEGMENTS: Final = 1_000
+"""A segment that none of this many units has is rare or misspelt."""
 
 
 def check_rules(flag: FlagSample) -> Iterator[Result]:
@@ -40,12 +40,12 @@ def check_rules(flag: FlagSample) -> Iterator[Result]:
     yield from unseen
     if details:
         yield Finding("unfit_rules", "rollback rules do not fit its traffic.", details)
-    elif detectors and len(flag.first) >= _FEWEST_UNITS and not unseen:
+    elif detectors and len(flag.first) >= _MIN_UNITS and not unseen:
         yield Fine("its rollback rules fit its traffic")
 
 
 def _find_problems(detector: Detector[Any], flag: FlagSample) -> Iterator[str]:
-    has_enough_units = len(flag.first) >= _FEWEST_UNITS
+    has_enough_units = len(flag.first) >= _MIN_UNITS
     match detector:
         case SevereIssue():
             yield from _check_guardrails(detector, flag)
@@ -60,7 +60,7 @@ def _find_problems(detector: Detector[Any], flag: FlagSample) -> Iterator[str]:
 
 
 def _check_guardrails(detector: SevereIssue, flag: FlagSample) -> Iterator[str]:
-    """Yield the guardrails that no event has, if one has nearly the same name."""
+    """Yield a problem for each watched guardrail that no event has, if a reported guardrail has a similar name."""
     reported = Counter(flag.rows["guardrail"].drop_null().to_pylist())
     watched = {name for rule in flag.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
     for guardrail in detector.rule.guardrails:
@@ -69,48 +69,52 @@ def _check_guardrails(detector: SevereIssue, flag: FlagSample) -> Iterator[str]:
 
 
 def _check_segments(detector: SegmentHarm, flag: FlagSample) -> Iterator[str]:
-    """Yield the segments that no exposure has, if there are many or one has nearly the same name."""
-    rule, exposures = detector.rule, of_kind(flag.rows, "exposure")
+    """Yield a problem for each segment that no exposure has, if the sample is large or has a similar segment."""
+    rule = detector.rule
+    exposures = of_kind(flag.rows, "exposure")
     known = {*lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
     for segment in rule.segments:
         alike = most_alike(segment, known.difference(rule.segments))
-        if segment not in known and (alike or len(flag.first) >= _MANY_UNITS):
+        if segment not in known and (alike or len(flag.first) >= _MIN_UNITS_FOR_SEGMENTS):
             instead = f", but some have {alike}" if alike else ""
             yield f"{detector.name}: no unit has the {rule.attribute} {segment}{instead}"
 
 
-def _check_silence(detector: MissingTelemetry, seen: Observations) -> Iterator[str]:
+def _check_silence(detector: MissingTelemetry, observations: Observations) -> Iterator[str]:
     """Yield a problem if too few units have exposures, or outcomes, to notice when they stop."""
-    span, usual = detector.rule.for_, math.inf
-    for kind in np.unique(seen.label):
-        events = seen.at(seen.label == kind)
+    span = detector.rule.for_
+    usual_units = math.inf
+    for kind in np.unique(observations.label):
+        events = observations.at(observations.label == kind)
         if np.ptp(events.time) >= span:
-            units = len(np.unique(events.time // span * HASHES + events.unit))  # each once in each span
-            usual = min(usual, units * span / np.ptp(events.time))
+            units = len(np.unique(events.time // span * HASHES + events.unit))  # a unit counts once per span
+            usual_units = min(usual_units, units * span / np.ptp(events.time))
 
-    if not has_stopped(usual):
-        longer = math.ceil(2 * SURELY_SOME / usual * span / MINUTE)  # twice as many, as traffic varies
+    if not has_stopped(usual_units):
+        longer = math.ceil(2 * SURELY_SOME / usual_units * span / MINUTE)  # twice as many, as traffic varies
         yield (
-            f"{detector.name} needs {SURELY_SOME} units in {duration(span)}, there are about {usual:.0f}; "
+            f"{detector.name} needs {SURELY_SOME} units in {duration(span)}, there are about {usual_units:.0f}; "
             f"with for: {longer}m there would be enough"
         )
 
 
-def _check_threshold(detector: Threshold[Any], seen: Observations) -> Iterator[str]:
+def _check_threshold(detector: Threshold[Any], observations: Observations) -> Iterator[str]:
     """Yield the variations that have too few units, and control if the rule already fires for it."""
-    if not len(seen) or detector.units(seen, 0).delay:  # a sample has few ended metric windows
+    if not len(observations) or detector.units(observations, 0).delay:  # a sample has few ended metric windows
         return
-    rule, contract = detector.rule, detector.contract
-    begin = int(seen.time.min()) // STEP * STEP
-    end = (int(seen.time.max()) // STEP + 1) * STEP
+
+    rule = detector.rule
+    contract = detector.contract
+    begin = int(observations.time.min()) // STEP * STEP
+    end = (int(observations.time.max()) // STEP + 1) * STEP
     windows = (end - begin) / rule.window
 
     # The whole sample is tested as one window. A unit counts once in each of the rule's windows, as in workers.
-    seen = replace(seen, unit=hash_rows(seen.unit, seen.time // rule.window) % HASHES)
-    until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # then means are tested too
+    observations = replace(observations, unit=hash_rows(observations.unit, observations.time // rule.window) % HASHES)
+    until = math.ceil(end / SLOW_STEP) * SLOW_STEP  # means are tested only at these times
     whole = detector.with_rule(window=until - begin, minimum_units=1)
 
-    for watch in whole.watch(seen, TimeRange(until - STEP, until)):
+    for watch in whole.watch(observations, TimeRange(until - STEP, until)):
         units = watch.units[0] / max(windows, 1)
         if not units or (contract.allocation and watch.variation not in contract.allocation):
             continue
@@ -124,10 +128,10 @@ def _check_threshold(detector: Threshold[Any], seen: Observations) -> Iterator[s
             yield f"{detector.name} already fires for {watch.variation}: {watch.signal(0).summary}"
 
 
-def _without_outliers(seen: Observations) -> Observations:
+def _without_outliers(observations: Observations) -> Observations:
     """Return the events without the first and last hundredth: some clocks are wrong by years."""
-    low, high = np.quantile(seen.time, (0.01, 0.99)) if len(seen) else (0, 0)
-    return seen.at((seen.time >= low) & (seen.time <= high))
+    low, high = np.quantile(observations.time, (0.01, 0.99)) if len(observations) else (0, 0)
+    return observations.at((observations.time >= low) & (observations.time <= high))
 
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:

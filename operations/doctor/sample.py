@@ -30,12 +30,12 @@ MOST_RECORDS: Final = 500_000  # read of one topic: about 250 MB in memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
 """Events up to a century ahead are accepted, so that the check of the clocks sees them."""
 
-_BEGINNING: Final = 20
-"""The first of so many parts of a partition's records is its beginning, see `SampledTopic.begins`."""
+_LEADING_DIVISOR: Final = 20
+"""`SampledTopic.begins` is computed from the first twentieth of each partition's sampled records."""
 
-_COPIED: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
-_UNREAD: Final = ["value", "key", "headers"]  # columns that would take most of the memory
-_CELLS: Final = (
+_COPY_HEADERS: Final = {ORIGIN_HEADER, REPLAYED_HEADER}
+_RAW_COLUMNS: Final = ["value", "key", "headers"]  # columns that would take most of the memory
+_SCALAR_COLUMNS: Final = (
     "flag_key",
     "unit_id",
     "variation",
@@ -47,7 +47,7 @@ _CELLS: Final = (
     "event_id",
     "checksum",
 )
-_MAPS: Final = ("values", "attributes")
+_MAP_COLUMNS: Final = ("values", "attributes")
 
 
 class SampledEvent(NamedTuple):
@@ -59,7 +59,7 @@ class SampledEvent(NamedTuple):
     sent: int  # the time of the Kafka record, by the producer's or the broker's clock
     odd: tuple[OddField, ...]  # fields that workers ignore, or miss, and why
     time: int  # the event's own time
-    name: str  # by which metrics know it: that of an outcome or a guardrail
+    name: str  # the outcome's or guardrail's name, by which metrics select it
     flag: str
     unit: str
     variation: str
@@ -83,7 +83,7 @@ class SampledRefusal(NamedTuple):
     place: str
     reason: str
     problem: str
-    sent: int  # the time of the Kafka record as it is, which should be in ms
+    sent: int  # the raw timestamp of the Kafka record, which should be in ms
     flag: str  # "" if it names none
     unit: str | None
     variation: str | None
@@ -93,7 +93,7 @@ class SampledRefusal(NamedTuple):
 
 @dataclass(slots=True)
 class SampledTopic:
-    """What was read of one topic, without the copies that workers and replays made."""
+    """The sampled records of one topic, without the copies that workers and replays made."""
 
     kind: Kind
     name: str
@@ -103,9 +103,9 @@ class SampledTopic:
     events: list[SampledEvent] = field(default_factory=list)
     refused: list[SampledRefusal] = field(default_factory=list)
     unit_events: list[SampledEvent] = field(default_factory=list)
-    """Events that name their unit alone; their flag and variation are empty."""
+    """Events that name only their unit; their flag and variation are empty."""
     columns: list[pa.RecordBatch] = field(default_factory=list)
-    """The other events as the join reads them, see `contracts.columns`."""
+    """`events` as the join reads them; see `contracts.columns`."""
     unit_columns: list[pa.RecordBatch] = field(default_factory=list)
     """The same for `unit_events`."""
     begins: float = -math.inf
@@ -121,7 +121,7 @@ class SampledTopic:
 
     @property
     def accepted(self) -> list[SampledEvent]:
-        """The events with a flag and without."""
+        """All valid events, with or without a flag."""
         return self.events + self.unit_events
 
     @property
@@ -131,7 +131,7 @@ class SampledTopic:
 
 @dataclass(frozen=True)
 class TopicsSample:
-    """What was read of the three topics, the contracts in force, and the time of reading (µs)."""
+    """The samples of the three topics, the current contracts, and the time of reading (µs)."""
 
     exposures: SampledTopic
     outcomes: SampledTopic
@@ -151,11 +151,11 @@ class TopicsSample:
 
     @cached_property
     def flags(self) -> "Sequence[FlagSample]":
-        """The same events by flag, without duplicates."""
+        """The events grouped by flag, without duplicates."""
         batches = [batch for topic in self.topics for batch in topic.columns]
         rows = pa.Table.from_batches(batches, None if batches else EVENT).unify_dictionaries()
-        counts = [not event.is_duplicate for topic in self.topics for event in topic.events]
-        rows = rows.filter(pa.array(counts, pa.bool_()))
+        is_original = [not event.is_duplicate for topic in self.topics for event in topic.events]
+        rows = rows.filter(pa.array(is_original, pa.bool_()))
         exposures, outcomes, guardrails = (_by_flag(topic.events) for topic in self.topics)
         return [
             FlagSample(
@@ -172,7 +172,7 @@ class TopicsSample:
 
 @dataclass(frozen=True)
 class FlagSample:
-    """What was read of one flag, by event time."""
+    """The sampled events of one flag, sorted by event time."""
 
     topics: TopicsSample
     contract: Contract
@@ -180,7 +180,7 @@ class FlagSample:
     outcomes: Sequence[SampledEvent]
     guardrails: Sequence[SampledEvent]
     rows: pa.Table
-    """All of them as the join reads them, in the order of the topics."""
+    """All these events as the join reads them, in the order of the topics."""
 
     @cached_property
     def first(self) -> Mapping[str, SampledEvent]:
@@ -193,7 +193,7 @@ class FlagSample:
         return [metric for metric in self.contract.all_metrics if isinstance(metric, Metric)]
 
     def ids_of(self, metric: Metric) -> set[str]:
-        """Return the IDs that events of a metric must have: of exposed units, or of their customers, for example."""
+        """Return the IDs that a metric's events can join: the exposed units, or the values of its `unit` attribute."""
         if metric.unit is None:
             return set(self.first)
         exposures = self.rows.filter(pc.equal(self.rows["kind"], "exposure"))
@@ -204,7 +204,7 @@ class FlagSample:
         return self.outcomes if metric.reads == "outcome" else self.guardrails
 
     def without_flag(self, metric: Metric) -> Sequence[SampledEvent]:
-        """Return the events of that kind that name no flag."""
+        """Return the flagless events of the kind that a metric reads."""
         return self.topics.without_flag[metric.reads]
 
     @property
@@ -228,7 +228,7 @@ class Extent:
 
     newest: int
     since: int | None = None  # µs
-    starts: Mapping[tuple[str, int], int] = field(default_factory=dict)  # its first offset, by topic and partition
+    starts: Mapping[tuple[str, int], int] = field(default_factory=dict)  # the offset of `since`, by topic and partition
     seconds: float = 30.0
 
 
@@ -240,23 +240,23 @@ def take_sample(reader: TopicReader, settings: Settings, book: ContractBook, ext
     began = time.monotonic()
     topics = [SampledTopic(kind, name) for kind, name in zip(KINDS, settings.topics, strict=True)]
     # The end of the exposures is looked up last, so that the exposure of every outcome lies before it.
-    spans = {topic.name: _spans(reader, topic, extent) for topic in reversed(topics)}
+    spans = {topic.name: _spans_to_read(reader, topic, extent) for topic in reversed(topics)}
     decoder = Decoder(book, settings.max_value_bytes, ANY_FUTURE_US)
     for number, topic in enumerate(topics, 1):
         deadline = began + extent.seconds * number / len(topics)
         try:
-            _read(reader, topic, spans[topic.name], decoder, now, deadline)
+            _read_topic(reader, topic, spans[topic.name], decoder, now, deadline)
         except KafkaError as error:
             topic.error = str(error)
         if extent.since is not None and topic.begins > -math.inf:
             topic.begins = extent.since
-    _join(topics, book)
+    _mark_join_results(topics, book)
     exposures, outcomes, guardrails = topics
     return TopicsSample(exposures, outcomes, guardrails, book, now)
 
 
-def _join(topics: Sequence[SampledTopic], book: ContractBook) -> None:
-    """Record in each event what the pipeline makes of it."""
+def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> None:
+    """Mark the events that the join would treat as duplicates, mismatches or crossovers."""
     if any(topic.events for topic in topics):
         rows = pa.Table.from_batches([batch for topic in topics for batch in topic.columns])
         # The sample does not keep the bytes of records; the join only compares them.
@@ -275,22 +275,21 @@ def _join(topics: Sequence[SampledTopic], book: ContractBook) -> None:
             topic.unit_events = [event._replace(is_duplicate=is_duplicate) for event, is_duplicate in pairs]
 
 
-def _spans(reader: TopicReader, topic: SampledTopic, extent: Extent) -> Mapping[tuple[str, int], OffsetSpan]:
-    """Return what to read of each partition."""
+def _spans_to_read(reader: TopicReader, topic: SampledTopic, extent: Extent) -> Mapping[tuple[str, int], OffsetSpan]:
     try:
-        found = reader.spans(topic.name)
+        available = reader.spans(topic.name)
     except KafkaError as error:
         topic.error = str(error)
         return {}
-    topic.partitions = len(found)
+    topic.partitions = len(available)
     spans = {}
-    for partition, (first, end) in found.items():
+    for partition, (first, end) in available.items():
         start = end - extent.newest if extent.since is None else extent.starts.get((topic.name, partition), end)
         spans[topic.name, partition] = OffsetSpan(max(first, start), end)
     return spans
 
 
-def _read(  # noqa: PLR0913, PLR0917 - from where, what and until when
+def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
     reader: TopicReader,
     topic: SampledTopic,
     spans: Mapping[tuple[str, int], OffsetSpan],
@@ -303,17 +302,19 @@ def _read(  # noqa: PLR0913, PLR0917 - from where, what and until when
     for _, partition, records in reader.read(spans):
         if partition in sent:
             sent[partition] += [record.timestamp * 1_000 for record in records]
-        own = {record.offset: record for record in records if not any(name in _COPIED for name, _ in record.headers)}
-        decoded = decoder.decode(topic.kind, topic.name, [*own.values()], now)
-        topic.events += _events(topic, partition, own, decoded.odd, decoded.events)
-        topic.unit_events += _events(topic, partition, own, decoded.odd, decoded.unit_events)
-        topic.refused += [_refused(topic, partition, refusal, decoder.book) for refusal in decoded.refused]
-        topic.columns.append(decoded.events.drop_columns(_UNREAD))
-        topic.unit_columns.append(decoded.unit_events.drop_columns(_UNREAD))
+        originals = {
+            record.offset: record for record in records if not any(name in _COPY_HEADERS for name, _ in record.headers)
+        }
+        decoded = decoder.decode(topic.kind, topic.name, [*originals.values()], now)
+        topic.events += _events(topic, partition, originals, decoded.odd, decoded.events)
+        topic.unit_events += _events(topic, partition, originals, decoded.odd, decoded.unit_events)
+        topic.refused += [_sampled_refusal(topic, partition, refusal, decoder.book) for refusal in decoded.refused]
+        topic.columns.append(decoded.events.drop_columns(_RAW_COLUMNS))
+        topic.unit_columns.append(decoded.unit_events.drop_columns(_RAW_COLUMNS))
         if time.monotonic() > deadline or topic.records >= MOST_RECORDS:
             topic.stopped = True
             break
-    beginnings = (max(times[: len(times) // _BEGINNING + 1]) for times in sent.values() if times)
+    beginnings = (max(times[: len(times) // _LEADING_DIVISOR + 1]) for times in sent.values() if times)
     topic.begins = max(beginnings, default=-math.inf)
 
 
@@ -324,16 +325,21 @@ def _events(
     odd: Mapping[int, tuple[OddField, ...]],
     rows: pa.RecordBatch,
 ) -> Iterator[SampledEvent]:
-    """Yield the events in the rows; `records` and their odd fields by offset."""
+    """Yield the events in the rows. `records` and `odd` are keyed by offset."""
     name = "guardrail" if topic.kind == "guardrail" else "event"
-    columns = [rows["offset"], rows["event_time"].cast("int64"), *(rows[each] for each in (name, *_CELLS, *_MAPS))]
+    columns = [
+        rows["offset"],
+        rows["event_time"].cast("int64"),
+        *(rows[column] for column in (name, *_SCALAR_COLUMNS, *_MAP_COLUMNS)),
+    ]
     for offset, *cells, values, attributes in zip(*(column.to_pylist() for column in columns), strict=True):
-        place, record = f"{topic.name}/{partition}/{offset}", records[offset]
-        about = place, partition, record.key, record.timestamp * 1_000, odd.get(offset, ())
-        yield SampledEvent(*(*about, *cells, dict(values or ()), dict(attributes or ())))
+        place = f"{topic.name}/{partition}/{offset}"
+        record = records[offset]
+        record_fields = place, partition, record.key, record.timestamp * 1_000, odd.get(offset, ())
+        yield SampledEvent(*(*record_fields, *cells, dict(values or ()), dict(attributes or ())))
 
 
-def _refused(topic: SampledTopic, partition: int, refusal: Refusal, book: ContractBook) -> SampledRefusal:
+def _sampled_refusal(topic: SampledTopic, partition: int, refusal: Refusal, book: ContractBook) -> SampledRefusal:
     record = refusal.record
     fields = fields_in(record, book)
     texts = {name: text for name, text in fields.items() if isinstance(text, str)}

@@ -1,4 +1,4 @@
-"""Checks IDs: one that many units share, one of several events, and events of units that were never exposed."""
+"""Checks for unit IDs that many units share, reused event IDs, and events of units that were never exposed."""
 
 import re
 from collections import Counter
@@ -11,11 +11,12 @@ from contracts.text import shortened
 from operations.doctor.findings import LEAST_RECORDS, Detail, Finding, Fine, NotChecked, Result, Share
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 
-CROWD: Final = 50  # exposures that no unit has alone if they are also a tenth of the flag's
-CROWDED: Final = 0.1
+# A unit ID with this number and this share of a flag's exposures must stand for several units.
+MIN_SHARED_ID_EXPOSURES: Final = 50
+MIN_SHARED_ID_SHARE: Final = 0.1
 
-_LONGEST: Final = 40  # characters of an ID
-_LONG: Final = 16  # characters of an ID that stays unique without its punctuation, as a UUID does
+_MAX_SHOWN_LENGTH: Final = 40  # characters of an ID
+_LONG_ID_LENGTH: Final = 16  # characters of an ID that stays unique without its punctuation, as a UUID does
 
 
 def check_shared_ids(flag: FlagSample) -> Iterator[Result]:
@@ -23,13 +24,13 @@ def check_shared_ids(flag: FlagSample) -> Iterator[Result]:
     if (shared := shared_id(flag.exposures)) is not None:
         places = [event.place for event in flag.exposures if event.unit == shared]
         seen = f"{Share(len(places), len(flag.exposures))} exposures are of one unit."
-        yield Finding("shared_unit_id", seen, [Detail(f"its ID is {shortened(shared, _LONGEST)}", places[0])])
+        yield Finding("shared_unit_id", seen, [Detail(f"its ID is {shortened(shared, _MAX_SHOWN_LENGTH)}", places[0])])
 
 
 def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
-    """Return the unit ID that so many exposures of a flag have that it must stand for several units."""
+    """Return the most frequent unit ID, if it has too many exposures to be a single unit."""
     [(unit, count)] = Counter(event.unit for event in exposures).most_common(1) or [("", 0)]
-    return unit if count >= max(CROWD, CROWDED * len(exposures)) else None
+    return unit if count >= max(MIN_SHARED_ID_EXPOSURES, MIN_SHARED_ID_SHARE * len(exposures)) else None
 
 
 def check_event_ids(sample: TopicsSample) -> Iterator[Result]:
@@ -37,16 +38,16 @@ def check_event_ids(sample: TopicsSample) -> Iterator[Result]:
     details = []
     for topic in sample.topics:
         events = [event for event in topic.accepted if event.event_id is not None]
-        counted = {content for event in events if not event.is_duplicate for content in _contents(event)}
-        reused = sum(event.is_duplicate and counted.isdisjoint(_contents(event)) for event in events)
-        if (part := Share(reused, len(events))).matters:
-            details.append(Detail(f"{topic.name}: {part} events have the ID of an earlier one"))
+        counted = {content for event in events if not event.is_duplicate for content in _fingerprints(event)}
+        reused = sum(event.is_duplicate and counted.isdisjoint(_fingerprints(event)) for event in events)
+        if (share := Share(reused, len(events))).matters:
+            details.append(Detail(f"{topic.name}: {share} events have the ID of an earlier one"))
     if details:
         yield Finding("reused_event_id", "Different events of a unit have the same eventId.", details)
 
 
-def _contents(event: SampledEvent) -> tuple[object, object]:
-    """Return what a mere repetition has in common with its original: its bytes, or else what it says."""
+def _fingerprints(event: SampledEvent) -> tuple[object, object]:
+    """Return keys for an event's bytes and for its content. A true duplicate shares either with its original."""
     return (event.unit, event.checksum), (event.flag, event.unit, event.name, event.time, *sorted(event.values.items()))
 
 
@@ -84,25 +85,27 @@ def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> Result:
         return Finding("unknown_units", unmatched, [Detail(f"such as {unit}; exposures have {other_form}")])
     exposures = flag.topics.exposures
     if len(units) >= LEAST_RECORDS and exposures.complete and exposures.begins < 0:
-        return Finding("unknown_units", unmatched, [Detail(f"such as {shortened(min(units), _LONGEST)}")])
+        return Finding("unknown_units", unmatched, [Detail(f"such as {shortened(min(units), _MAX_SHOWN_LENGTH)}")])
     return NotChecked(f"whether units of {metric.event} were exposed, perhaps before this sample")
 
 
 def written_otherwise(units: Collection[str], known: Collection[str]) -> dict[str, str]:
-    """Return units whose ID is another form of a known one, with that: `1` for `conv_1`, or without its hyphens."""
-    whole = {_endings(unit)[0]: unit for unit in known}
-    part = {ending: unit for unit in known for ending in _endings(unit)}
-    found = {}
+    """Map each unit ID to the known ID of which it is another form, such as `1` to `conv_1`, or without hyphens."""
+    by_full_id = {_normalized_suffixes(unit)[0]: unit for unit in known}
+    by_suffix = {ending: unit for unit in known for ending in _normalized_suffixes(unit)}
+    matches = {}
     for unit in units:
-        endings = _endings(unit)
-        other = part.get(endings[0]) or next((whole[ending] for ending in endings if ending in whole), None)
+        endings = _normalized_suffixes(unit)
+        other = by_suffix.get(endings[0]) or next(
+            (by_full_id[ending] for ending in endings if ending in by_full_id), None
+        )
         if other is not None:
-            found[unit] = other
-    return found
+            matches[unit] = other
+    return matches
 
 
-def _endings(unit: str) -> list[str]:
-    """Return the ID in lower case with one kind of punctuation, and the same without its first parts."""
+def _normalized_suffixes(unit: str) -> list[str]:
+    """Return the ID and its suffixes with uniform case and punctuation: `Conv_1` gives `conv-1` and `1`."""
     parts = re.findall(r"[^\W_]+", unit.lower()) or [unit]
-    joint = "" if len(unit) >= _LONG else "-"
-    return [joint.join(parts[start:]) for start in range(len(parts))]
+    separator = "" if len(unit) >= _LONG_ID_LENGTH else "-"
+    return [separator.join(parts[start:]) for start in range(len(parts))]

@@ -1,1 +1,1 @@
-"""Reads the results of offline evaluations, for `evidence gate`."""
+"""Reads the results of offline evaluations, for `evidence gate`. Start with `evaluation.py`."""

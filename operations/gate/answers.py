@@ -1,18 +1,18 @@
-"""What the readers of evaluation results take and give."""
+"""The input and output types of the readers of evaluation results."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
 
 
 class Columns(NamedTuple):
-    """Where the files have what the gate needs."""
+    """The names of the columns that the gate reads."""
 
     scores: Mapping[str, str]
-    """By the name in the flag file."""
+    """The column of each score, by the score's name in the flag file."""
     case: str = "case"
     variation: str | None = None
     error: str | None = None
-    """For these two, None means a column of that name, if there is one."""
+    """If `variation` or `error` is None, a column with that name is used if it exists."""
 
 
 class Answer(NamedTuple):
@@ -20,6 +20,6 @@ class Answer(NamedTuple):
 
     case: str
     label: str | None
-    """What names its variation: the name, or the model."""
+    """The name or the model of its variation."""
     scores: Mapping[str, float | None]
     """Empty after an error."""

@@ -19,10 +19,10 @@ from unit_metrics.files.text import cite, read_pieces
 
 Json = Mapping[str, Any]
 
-_BEGINNING: Final = re.compile(r'\s*\{\s*("\w+":\s*[^{,]+,\s*)*"eval":\s*\{[^\x00]*?"task":')
+_LOG_START: Final = re.compile(r'\s*\{\s*("\w+":\s*[^{,]+,\s*)*"eval":\s*\{[^\x00]*?"task":')
 _GRADES: Final = {"c": 1.0, "p": 0.5, "i": 0.0, "n": 0.0, "yes": 1.0, "true": 1.0, "no": 0.0, "false": 0.0}
 _USAGE: Final = {"cost": "total_cost", **{name: name for name in ("input_tokens", "output_tokens", "total_tokens")}}
-_READ: Final = ("id", "epoch", "scores", "error", "model_usage", "total_time", "working_time")
+_SAMPLE_FIELDS: Final = ("id", "epoch", "scores", "error", "model_usage", "total_time", "working_time")
 _ZSTANDARD: Final = 93  # a compression method of ZIP, which Python reads from 3.14 on
 _ENTRY_HEADER: Final = struct.Struct("<26xHH")  # ends with the lengths of two fields that precede the data
 
@@ -33,7 +33,7 @@ def is_inspect_log(file: DataFile) -> bool:
     if not is_json(file):
         return False
     with closing(read_pieces(file)) as pieces:
-        return bool(_BEGINNING.match("".join(islice(pieces, 2))))
+        return bool(_LOG_START.match("".join(islice(pieces, 2))))
 
 
 def read_log(file: DataFile, columns: Columns) -> list[Answer]:
@@ -61,12 +61,12 @@ def _answers(file: str, log: Json, columns: Columns) -> Iterator[Answer]:
             raise UnreadableTable(f"{file} has no score {cite(source)}; {fix}")
 
     for (case, _), sample in values.items():
-        scores = {name: _number(file, source, sample.get(source)) for name, source in columns.scores.items()}
+        scores = {name: _parse_score(file, source, sample.get(source)) for name, source in columns.scores.items()}
         yield Answer(f"{task['task']}/{case}", task["model"], scores)
 
 
 def _values(sample: Json) -> dict[str, object]:
-    """Return a sample's times, usage and scores. A scorer with several values gives `scorer.key` for each."""
+    """Return a sample's times, usage and scores. If a scorer has several values, they are named `scorer.key`."""
     values = {name: sample[name] for name in ("total_time", "working_time") if name in sample}
     for name, field in _USAGE.items():
         amounts = [usage.get(field) for usage in (sample.get("model_usage") or {}).values()]
@@ -80,7 +80,7 @@ def _values(sample: Json) -> dict[str, object]:
     return values
 
 
-def _number(file: str, score: str, value: object) -> float | None:
+def _parse_score(file: str, score: str, value: object) -> float | None:
     if value is None:
         return None
     text = str(value).lower()
@@ -94,7 +94,10 @@ def _read_archive(file: DataFile) -> Json:
         header = _read_entry(stream, archive, archive.getinfo("header.json"))
         entries = [entry for entry in archive.infolist() if re.fullmatch(r"samples/.+\.json", entry.filename)]
         samples = (_read_entry(stream, archive, entry) for entry in entries)
-        return {**header, "samples": [{name: each[name] for name in _READ if name in each} for each in samples]}
+        return {
+            **header,
+            "samples": [{name: sample[name] for name in _SAMPLE_FIELDS if name in sample} for sample in samples],
+        }
 
 
 def _read_entry(stream: BinaryIO, archive: ZipFile, entry: ZipInfo) -> Json:

@@ -23,8 +23,10 @@ def read_table(file: DataFile, columns: Columns) -> list[Answer]:
 
 def _answers(sheet: Sheet, columns: Columns) -> Iterator[Answer]:
     case = sheet.read(columns.case, ID).value
-    label = next((column.text for column in _find(sheet, columns.variation, "variation")), "NULL")
-    errors = [f"lower({column.cell}::VARCHAR) NOT IN {_NO_ERROR}" for column in _find(sheet, columns.error, "error")]
+    label = next((column.text for column in _find_columns(sheet, columns.variation, "variation")), "NULL")
+    errors = [
+        f"lower({column.cell}::VARCHAR) NOT IN {_NO_ERROR}" for column in _find_columns(sheet, columns.error, "error")
+    ]
     scores = [read_number(sheet, title).value for title in columns.scores.values()]
 
     cells = ["line", case, label, " OR ".join(errors) or "false", *scores]
@@ -35,8 +37,8 @@ def _answers(sheet: Sheet, columns: Columns) -> Iterator[Answer]:
             yield Answer(name, variation, {} if has_failed else dict(zip(columns.scores, values, strict=True)))
 
 
-def _find(sheet: Sheet, title: str | None, default: str) -> list[Column]:
-    """Return the column that the user has named; or else any of the default name, such as `error.message` in JSON."""
+def _find_columns(sheet: Sheet, title: str | None, default: str) -> list[Column]:
+    """Return the column that the user named, or else all columns under the default name, such as `error.message`."""
     if title is not None:
         return [sheet.column(title)]
     return [column for column in sheet.columns if column.title.lower().partition(".")[0] == default]

@@ -1,1 +1,1 @@
-"""The commit protocol: manifests, their lineage, and the stored flag files."""
+"""The commit protocol: manifests, their lineage, and the stored flag files. Start with `commit.py`."""

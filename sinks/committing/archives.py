@@ -2,9 +2,9 @@
 
 A manifest lists all table files, closes and removals of its partition, and all ranges of offsets for which Kafka
 delivers no record, or whose rows were removed. It is written at each checkpoint, but a year brings 100,000 closes, and
-a transactional producer one range for each transaction. Once a list is too long, it moves to an archive, which the
-manifest names instead. An archive takes in earlier ones that are not larger, so there are never more than some dozens.
-Removed ranges are all in one archive, since they grow together with time.
+a transactional producer adds one range per transaction. Once a list is too long, it moves to an archive, which the
+manifest names instead. A new archive absorbs earlier archives that are not larger, so there are at most a few dozen.
+Removed ranges are all in one archive, because they become adjacent over time and can then be merged.
 """
 
 from collections import defaultdict
@@ -19,7 +19,7 @@ from sinks.formats.parquet import Stamp, read_parquet, write_parquet
 from sinks.storage import Storage
 
 Ranges = Literal["undelivered", "removed", "lost", "mirrored"]
-"""Lists of offsets. `lost` are those of gaps; `mirrored` are unread records that the lake has from other topics."""
+"""The lists of offset ranges. `lost` covers gaps; `mirrored` covers unread records that came from other topics."""
 Holds = Literal["files", "closes", "removals", Ranges]
 
 WITHOUT_ROWS: Final[tuple[Ranges, ...]] = ("undelivered", "removed", "lost")
@@ -34,7 +34,7 @@ LISTED: Final[dict[Holds, int]] = {
 }
 """How many entries a manifest lists at most; ranges take 20 bytes each, the others 100 to 200."""
 
-_LARGEST: Final = 1_000_000  # rows of an archive that others may take in
+_MAX_ABSORBED_ROWS: Final = 1_000_000  # a larger archive is not merged into a new archive
 
 _RANGES: Final = pa.schema(
     [
@@ -66,11 +66,11 @@ SCHEMAS: Final[dict[Holds, pa.Schema]] = {
 _T = TypeVar("_T")
 
 
-def archived(storage: Storage, manifest: Manifest, stamp: Stamp) -> Manifest:
-    """Return a manifest that is not committed yet with its long lists moved to new, durable archives."""
-    for holds, most in LISTED.items():
-        if len(_listed(manifest, holds)) > most:
-            manifest = _moved(storage, manifest, holds, stamp, _rows(manifest, holds))
+def archived(storage: Storage, manifest: Manifest, origin: Stamp) -> Manifest:
+    """Move the long lists of an uncommitted manifest to new, durable archives, and return the shorter manifest."""
+    for list_name, max_entries in LISTED.items():
+        if len(_inline_entries(manifest, list_name)) > max_entries:
+            manifest = _move_to_archive(storage, manifest, list_name, origin, _inline_rows(manifest, list_name))
     return manifest
 
 
@@ -79,25 +79,25 @@ def table_files(storage: Storage, manifest: Manifest) -> Iterator[FileRef]:
 
     A partition keeps its files from one generation to the next, so `newest_manifests` name all files of the lake.
     """
-    for file in chain(_archived(storage, manifest, "files", FileRef), manifest.files):
+    for file in chain(_archived_entries(storage, manifest, "files", FileRef), manifest.files):
         columns = file.columns or manifest.columns.get(file.table, 0)
         yield file.model_copy(update={"columns": columns})
 
 
 def file_list(storage: Storage, manifest: Manifest) -> pa.Table:
-    """Return the same files as rows of `SCHEMAS["files"]`, from which readers select without an object for each."""
-    older = [_read(storage, manifest, archive) for archive in manifest.archives if archive.holds == "files"]
+    """Return the partition's table files as Arrow rows, which readers can filter without an object per file."""
+    older = [_read_archive(storage, manifest, archive) for archive in manifest.archives if archive.holds == "files"]
     return pa.concat_tables([*older, pa.Table.from_pylist([*map(vars, manifest.files)], SCHEMAS["files"])])
 
 
 def closes(storage: Storage, manifest: Manifest) -> Iterator[Close]:
     """Yield every close of the partition, oldest first; DamagedFile if an archive was changed."""
-    return chain(_archived(storage, manifest, "closes", Close), manifest.closes)
+    return chain(_archived_entries(storage, manifest, "closes", Close), manifest.closes)
 
 
 def removals(storage: Storage, manifest: Manifest) -> Iterator[Removal]:
     """Yield every removal of the partition, oldest first; DamagedFile if an archive was changed."""
-    return chain(_archived(storage, manifest, "removals", Removal), manifest.removals)
+    return chain(_archived_entries(storage, manifest, "removals", Removal), manifest.removals)
 
 
 def ranges(storage: Storage, manifest: Manifest, holds: Ranges) -> pa.Table:
@@ -105,38 +105,44 @@ def ranges(storage: Storage, manifest: Manifest, holds: Ranges) -> pa.Table:
 
     Raises DamagedFile if an archive was changed.
     """
-    older = [_read(storage, manifest, archive) for archive in manifest.archives if archive.holds == holds]
-    return pa.concat_tables([*older, _rows(manifest, holds)])
+    older = [_read_archive(storage, manifest, archive) for archive in manifest.archives if archive.holds == holds]
+    return pa.concat_tables([*older, _inline_rows(manifest, holds)])
 
 
 def ranges_by_log(rows: pa.Table) -> dict[Log, tuple[Range, ...]]:
-    """Return the result of `ranges` by log, sorted and merged."""
+    """Group the result of `read_ranges` by log, sorted and merged."""
     by_log = defaultdict[Log, list[Range]](list)
-    for topic, partition, first, following, generation in zip(*rows.to_pydict().values(), strict=True):
-        by_log[Log(generation, topic, partition)].append((first, following))
-    return {log: merged(of_log) for log, of_log in by_log.items()}
+    for topic, partition, first, end, generation in zip(*rows.to_pydict().values(), strict=True):
+        by_log[Log(generation, topic, partition)].append((first, end))
+    return {log: merged(log_ranges) for log, log_ranges in by_log.items()}
 
 
 def add_ranges(
-    storage: Storage, manifest: Manifest, holds: Ranges, added: Mapping[Log, Iterable[Range]], stamp: Stamp
+    storage: Storage, manifest: Manifest, list_name: Ranges, added: Mapping[Log, Iterable[Range]], origin: Stamp
 ) -> Manifest:
-    """Return an uncommitted manifest with more ranges, of any logs, in a new archive."""
+    """Write the added ranges to a new archive, and return the uncommitted manifest that names it."""
     rows = _range_rows(added)
     if not len(rows):
         return manifest
-    return _moved(storage, manifest, holds, stamp, pa.concat_tables([_rows(manifest, holds), rows]))
+    return _move_to_archive(
+        storage, manifest, list_name, origin, pa.concat_tables([_inline_rows(manifest, list_name), rows])
+    )
 
 
-def _archived(storage: Storage, manifest: Manifest, holds: Holds, kind: Callable[..., _T]) -> Iterator[_T]:
+def _archived_entries(
+    storage: Storage, manifest: Manifest, list_name: Holds, entry_type: Callable[..., _T]
+) -> Iterator[_T]:
     """Yield the archived entries of a list."""
     for archive in manifest.archives:
-        if archive.holds == holds:
-            for row in _read(storage, manifest, archive).to_pylist():  # older ones have fewer columns; maps are lists
-                known = {name: value for name, value in row.items() if value is not None}
-                yield kind(**{name: dict(value) if isinstance(value, list) else value for name, value in known.items()})
+        if archive.holds == list_name:
+            for row in _read_archive(storage, manifest, archive).to_pylist():
+                # Columns that older archives lack are null. Arrow returns a map as a list of pairs.
+                fields = {name: value for name, value in row.items() if value is not None}
+                maps = {name: dict(value) for name, value in fields.items() if isinstance(value, list)}
+                yield entry_type(**fields | maps)
 
 
-def _read(storage: Storage, manifest: Manifest, archive: ArchiveRef) -> pa.Table:
+def _read_archive(storage: Storage, manifest: Manifest, archive: ArchiveRef) -> pa.Table:
     """Return the entries of an archive; columns that it lacks are null."""
     columns = SCHEMAS[archive.holds].empty_table()
     rows = pa.concat_tables([columns, read_parquet(storage, archive)], promote_options="default")
@@ -146,49 +152,56 @@ def _read(storage: Storage, manifest: Manifest, archive: ArchiveRef) -> pa.Table
     return rows
 
 
-def _listed(manifest: Manifest, holds: Holds) -> Sequence[Any]:
-    """Return the entries that are in the manifest itself, but for files that it publishes."""
-    if holds == "files":
+def _inline_entries(manifest: Manifest, list_name: Holds) -> Sequence[Any]:
+    """Return the entries that are in the manifest itself, except the files that it has yet to publish."""
+    if list_name == "files":
         return [file for file in manifest.files if file.staged is None]
-    if holds in {"closes", "removals"}:
-        return getattr(manifest, holds)  # type: ignore[no-any-return]
+    if list_name in {"closes", "removals"}:
+        return getattr(manifest, list_name)  # type: ignore[no-any-return]
     return [
         (topic.name, manifest.partition, *offsets, manifest.generation)
         for topic in manifest.topics.values()
-        for offsets in getattr(topic, holds, ())
+        for offsets in getattr(topic, list_name, ())
     ]
 
 
-def _rows(manifest: Manifest, holds: Holds) -> pa.Table:
-    schema, entries = SCHEMAS[holds], _listed(manifest, holds)
+def _inline_rows(manifest: Manifest, list_name: Holds) -> pa.Table:
+    schema = SCHEMAS[list_name]
+    entries = _inline_entries(manifest, list_name)
     is_range = schema is _RANGES
-    rows = [dict(zip(schema.names, each, strict=True)) if is_range else dict(each) for each in entries]
+    rows = [dict(zip(schema.names, entry, strict=True)) if is_range else dict(entry) for entry in entries]
     return pa.Table.from_pylist(rows, schema=schema)
 
 
-def _moved(storage: Storage, manifest: Manifest, holds: Holds, stamp: Stamp, rows: pa.Table) -> Manifest:
+def _move_to_archive(storage: Storage, manifest: Manifest, list_name: Holds, origin: Stamp, rows: pa.Table) -> Manifest:
     """Return the manifest with a list moved to an archive; `rows` include the entries that the manifest lists."""
-    archives = [archive for archive in manifest.archives if archive.holds != holds]
-    same, absorbed = [archive for archive in manifest.archives if archive.holds == holds], list[ArchiveRef]()
-    while same and (holds == "removed" or same[-1].rows <= min(rows.num_rows, _LARGEST)):
-        absorbed.append(same.pop())
-        rows = pa.concat_tables([_read(storage, manifest, absorbed[-1]), rows])
-    if holds == "removed":
+    other_archives = [archive for archive in manifest.archives if archive.holds != list_name]
+    archives = [archive for archive in manifest.archives if archive.holds == list_name]
+    absorbed: list[ArchiveRef] = []
+    while archives and (list_name == "removed" or archives[-1].rows <= min(rows.num_rows, _MAX_ABSORBED_ROWS)):
+        absorbed.append(archives.pop())
+        rows = pa.concat_tables([_read_archive(storage, manifest, absorbed[-1]), rows])
+    if list_name == "removed":
         rows = _range_rows(ranges_by_log(rows))
-    name = f"archives/p{stamp.partition:05d}/{stamp.seq:012d}-{stamp.writer}.{holds}.parquet"
-    new = ArchiveRef(**dict(write_parquet(storage, name, rows, rows.schema, stamp)), holds=holds)
-    rest: dict[str, object] = {holds: manifest.unpublished() if holds == "files" else ()}
-    if holds not in LISTED:
-        rest = {}
-    elif SCHEMAS[holds] is _RANGES:
-        rest = {"topics": {kind: topic.model_copy(update=rest) for kind, topic in manifest.topics.items()}}
+
+    name = f"archives/p{origin.partition:05d}/{origin.seq:012d}-{origin.writer}.{list_name}.parquet"
+    new_archive = ArchiveRef(**dict(write_parquet(storage, name, rows, rows.schema, origin)), holds=list_name)
+
+    emptied: dict[str, object] = {list_name: manifest.unpublished() if list_name == "files" else ()}
+    if list_name not in LISTED:
+        emptied = {}
+    elif SCHEMAS[list_name] is _RANGES:
+        emptied = {"topics": {kind: topic.model_copy(update=emptied) for kind, topic in manifest.topics.items()}}
+
     retired = (Retired(name=archive.name, at=manifest.committed_at) for archive in absorbed)
-    changes = {"archives": (*archives, *same, new), "retired": (*manifest.retired, *retired)}
-    return manifest.model_copy(update={**changes, **rest})
+    changes = {"archives": (*other_archives, *archives, new_archive), "retired": (*manifest.retired, *retired)}
+    return manifest.model_copy(update={**changes, **emptied})
 
 
 def _range_rows(by_log: Mapping[Log, Iterable[Range]]) -> pa.Table:
     rows = [
-        (log.topic, log.partition, *offsets, log.generation) for log, of_log in by_log.items() for offsets in of_log
+        (log.topic, log.partition, *offsets, log.generation)
+        for log, log_ranges in by_log.items()
+        for offsets in log_ranges
     ]
     return pa.table([*zip(*rows, strict=True)], schema=_RANGES) if rows else _RANGES.empty_table()

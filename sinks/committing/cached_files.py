@@ -1,4 +1,4 @@
-"""Keeps the cache of a long-running process to the files that the lake still has."""
+"""Evicts files that are no longer in the lake from the cache of a long-running process."""
 
 from collections.abc import Iterable
 

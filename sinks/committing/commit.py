@@ -9,8 +9,8 @@ The caller stages its files and computes the next manifest. Then the same three 
    read newer ones), files of writers that can no longer commit, and all manifests but the newest two.
 
 Publish and prune can be repeated. After a crash the partition's next owner repeats them for the newest manifest, with
-`recover`. After a storage failure the same writer tries again; it first calls `Committer.earlier`, since the manifest
-of the failed attempt may exist.
+`recover_partition`. After a storage failure the same writer tries again. It first calls `finish_failed_commit`, since
+the manifest of the failed attempt may exist.
 """
 
 import re
@@ -28,10 +28,10 @@ from sinks.storage import Storage, way_out
 COMMIT_STEPS: Final = ("commit", "publish", "prune")
 
 MARKER: Final = "run-the-query-again-compacting"
-"""How the name of a marker begins; see `publish`. It comes after the names of table files."""
+"""The prefix of a marker file's name; see `publish`. It sorts after the names of table files."""
 
 _ATTEMPT: Final = re.compile(r"(\d{12})-[0-9a-f]+")
-"""Checkpoint and writer in the name of a file."""
+"""Matches the checkpoint number and the writer ID in a file name."""
 
 
 class Committer:
@@ -47,15 +47,17 @@ class Committer:
         """Create the manifest, publish its files and prune. `on_commit` is called once the manifest exists.
 
         Raises Fenced if another writer was first; then nothing has changed. After StorageUnavailable the manifest may
-        exist: call `earlier` before the next attempt.
+        exist: call `finish_failed_commit` before the next attempt.
         """
         self._unfinished[manifest.partition] = manifest.writer, on_commit
         self._on_step("commit")
         Lineage(self._storage, manifest.partition).commit(manifest)
-        self._unfinished[manifest.partition] = manifest.writer, lambda: None  # `earlier` must not call it again
+        self._unfinished[manifest.partition] = manifest.writer, lambda: None  # a retry must not call `on_commit` again
         on_commit()
+
         self._on_step("publish")
         publish(self._storage, manifest)
+
         self._on_step("prune")
         prune(self._storage, manifest)
         if all(topic.closed_offset == topic.next_offset for topic in manifest.topics.values()):  # after each close
@@ -63,7 +65,7 @@ class Committer:
         del self._unfinished[manifest.partition]
 
     def earlier(self, base: Manifest) -> Manifest | None:
-        """Return the manifest that a failed attempt has created on top of `base`, published; None if there is none.
+        """Publish and return the manifest that a failed attempt created on top of `base`; None if it created none.
 
         Raises Fenced if another writer has committed since.
         """
@@ -74,7 +76,7 @@ class Committer:
         if newest is None or newest.seq <= base.seq:
             return None
         if (newest.seq, newest.writer) != (base.seq + 1, writer):
-            raise _fenced(newest)
+            raise _fenced_error(newest)
         on_commit()
         return newest
 
@@ -99,14 +101,15 @@ def recover(storage: Storage, partition: int) -> Manifest | None:
 def fencing(storage: Storage, base: Manifest) -> Iterator[None]:
     """Raise Fenced in place of a storage error if another writer has committed on top of `base`.
 
-    It prunes files that `base` names, and staged ones. A file that is gone for another reason is a DamagedFile.
+    The other writer may have pruned this writer's staged files, or files that `base` names. A file that is missing for
+    another reason raises DamagedFile.
     """
     try:
         yield
     except (FileNotFoundError, StorageUnavailable) as error:
         newest = Lineage(storage, base.partition).newest()
         if newest is not None and newest.seq > base.seq:
-            raise _fenced(newest) from error
+            raise _fenced_error(newest) from error
         if isinstance(error, StorageUnavailable):
             raise
         name = str(error.filename or error)
@@ -116,12 +119,12 @@ def fencing(storage: Storage, base: Manifest) -> Iterator[None]:
 
 
 def stage_marker(storage: Storage, prefix: str) -> None:
-    """Stage the marker of a manifest that replaces files; `prefix` is that of all its staged files."""
+    """Stage the marker of a manifest that replaces files, under the manifest's staging prefix."""
     storage.create_once(f"{prefix}.marker", b"Files of this directory are being replaced. Run the query again.\n")
 
 
 def publish(storage: Storage, manifest: Manifest) -> None:
-    """Give the staged table files their names in the tables, and delete those that they replace.
+    """Give the staged table files their final names, and delete the files that they replace.
 
     No storage changes several names at once. So while files of a directory are replaced, it has a marker: a file that
     is not Parquet. A query that reads the directory fails with the marker's name, instead of reading a row twice or
@@ -151,16 +154,20 @@ def publish(storage: Storage, manifest: Manifest) -> None:
 
 def prune(storage: Storage, manifest: Manifest) -> None:
     """Delete the files named in the manifest that neither it nor running queries need any more."""
-    lingered = [file.name for file in manifest.retired if file.has_lingered(manifest.committed_at)]
+    expired = [file.name for file in manifest.retired if file.has_lingered(manifest.committed_at)]
     staged = [str(file.staged) for file in manifest.unpublished()]
-    storage.delete(*lingered, *staged, Lineage(storage, manifest.partition).name(max(manifest.seq - 2, 0)))
+    storage.delete(*expired, *staged, Lineage(storage, manifest.partition).name(max(manifest.seq - 2, 0)))
 
 
 def sweep(storage: Storage, manifest: Manifest) -> None:
     """Delete the files of writers that died or were fenced."""
-    named = {*manifest.live(), *(file.name for file in manifest.retired), *(file.name for file in manifest.archives)}
-    found = storage.list(*(f"{kind}/p{manifest.partition:05d}" for kind in ("segments", "archives", "staging")))
-    storage.delete(*(name for name in found if name not in named and _seq_of(name) <= manifest.seq))
+    referenced = {
+        *manifest.live(),
+        *(file.name for file in manifest.retired),
+        *(file.name for file in manifest.archives),
+    }
+    existing = storage.list(*(f"{kind}/p{manifest.partition:05d}" for kind in ("segments", "archives", "staging")))
+    storage.delete(*(name for name in existing if name not in referenced and _seq_of(name) <= manifest.seq))
 
 
 def _seq_of(name: str) -> int:
@@ -168,7 +175,7 @@ def _seq_of(name: str) -> int:
     return int(match[1]) if match else 2**62  # not written by this software, so never deleted
 
 
-def _fenced(newest: Manifest) -> Fenced:
+def _fenced_error(newest: Manifest) -> Fenced:
     return Fenced(
         f"partition {newest.partition}: another writer has committed checkpoint {newest.seq}; continuing from there"
     )

@@ -88,26 +88,29 @@ class ContractStore:
 def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str | None = None) -> list[Contract]:
     """Return the contracts of a flag, or of all; the newest version of each flag is last.
 
-    The newest is the latest release, or else the last one used. Raises what `stored_contract` raises.
+    The newest version is the latest release, or else the version last used. Raises like `stored_contract`.
     """
-    tags: dict[str, str] = {}  # all three by version
-    released: dict[str, int] = {}
-    used: dict[str, int] = {}
+    # All three are keyed by contract version.
+    tags: dict[str, str] = {}
+    release_numbers: dict[str, int] = {}
+    last_offsets: dict[str, int] = {}
     for number, entry in enumerate(_release_index(storage)):
         _, tag, version = PurePosixPath(entry).name.split("-", 2)
         tags[version] = tag
-        released[version] = number
+        release_numbers[version] = number
     for manifest in manifests:
         for version, use in manifest.contracts.items():
             tags[version] = flag_tag(use.flag_key)
-            used[version] = max([used.get(version, 0), *(last for _, last in use.offsets.values())])
+            last_offsets[version] = max([last_offsets.get(version, 0), *(last for _, last in use.offsets.values())])
 
     names = storage.list(_TEXTS)
     if flag is not None:
         names = [name for name in names if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}]
     contracts = map(stored_contract, names, parallel(storage.read, names))
     wanted = [contract for contract in contracts if flag in {None, contract.flag_key}]
-    return sorted(wanted, key=lambda each: (released.get(each.version, -1), used.get(each.version, -1)))
+    return sorted(
+        wanted, key=lambda contract: (release_numbers.get(contract.version, -1), last_offsets.get(contract.version, -1))
+    )
 
 
 def releases_of(storage: Storage, flag: str) -> list[Release]:

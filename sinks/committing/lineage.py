@@ -1,7 +1,7 @@
 """The manifests of a partition, which are numbered, and the identity of the lake.
 
 The writer that creates the next number owns the partition; there is no lock and no lease. A writer that was overtaken
-finds its number taken, or higher ones, and is fenced.
+finds that its number or a higher number exists, and is fenced.
 """
 
 import json
@@ -43,10 +43,10 @@ class Lineage:
     def newest(self) -> Manifest | None:
         """Return the manifest with the highest number, or None if the partition has none.
 
-        If it is pruned before it is read, there is a higher one. Anything else wrong with it is a `DamagedFile`. The
-        first manifest of a generation counts from the switch on, even while it is only staged.
+        If the manifest is pruned before it is read, its successor is read instead. Any other failure raises
+        `DamagedFile`. After a switch of generations, the new first manifest counts even while it is only staged.
         """
-        missed = None
+        missing_seq = None
         while seqs := self.seqs():
             seq = seqs[-1]
             try:
@@ -54,15 +54,15 @@ class Lineage:
                 staged = self._staged_successor(manifest)
                 return manifest if staged is None else Manifest.from_bytes(self._storage.read(staged), staged)
             except FileNotFoundError as error:
-                if seq == missed:
+                if seq == missing_seq:
                     raise DamagedFile(f"{self.name(seq)} is listed but cannot be opened; check its disk") from error
-                missed = seq
+                missing_seq = seq
         return None
 
     def at(self, seq: int) -> Manifest:
         """Return the manifest with this number.
 
-        `FileNotFoundError` if there is none, `DamagedFile` if its content is not what was written under that name.
+        Raises `FileNotFoundError` if it is missing, or `DamagedFile` if its content was changed.
         """
         name = self.name(seq)
         return _parse(name, self._storage.read(name))
@@ -75,11 +75,11 @@ class Lineage:
         """
         name = self.name(manifest.seq)
         if not self._storage.create_once(name, manifest.to_bytes()):
-            raise self._fenced(manifest.seq, manifest.seq)
+            raise self._fenced_error(manifest.seq, manifest.seq)
         newest = self.seqs()[-1]
-        if newest > manifest.seq:  # the number was free because the chain has long pruned it
+        if newest > manifest.seq:  # the number was free only because its manifest was pruned
             self._storage.delete(name)
-            raise self._fenced(manifest.seq, newest)
+            raise self._fenced_error(manifest.seq, newest)
 
     def install(self, manifest: Manifest) -> None:
         """Give the first manifest of a generation its final name; do nothing for any other."""
@@ -98,7 +98,7 @@ class Lineage:
             raise DamagedFile(f"{name} is damaged; restore it from a backup") from error
         return staged_manifest(self.partition, manifest.seq + 1, writer)
 
-    def _fenced(self, seq: int, newest: int) -> Fenced:
+    def _fenced_error(self, seq: int, newest: int) -> Fenced:
         return Fenced(
             f"partition {self.partition}: checkpoint {seq} comes too late, another writer has committed {newest}; "
             "recover from the newest manifest"
@@ -131,10 +131,10 @@ def newest_manifests(storage: Storage) -> list[Manifest]:
     All are of the current generation, and together they name the table files of all generations. A process downloads
     and parses each manifest once.
     """
-    manifests = _newest_of_each(storage)
+    manifests = _newest_per_partition(storage)
     # A switch of generations may have come between the listing and the reads, or between two reads.
     if any(manifest.generation > 1 for manifest in manifests) and not _are_one_generation(manifests):
-        manifests = _newest_of_each(storage)
+        manifests = _newest_per_partition(storage)
         if not _are_one_generation(manifests):
             raise DamagedFile("manifests/ lacks a partition of the current generation; restore the lake from a backup")
     return [manifest for manifest in manifests if not manifest.is_placeholder]
@@ -147,7 +147,7 @@ def _are_one_generation(manifests: Sequence[Manifest]) -> bool:
     return len({manifest.generation for manifest in in_use}) == 1 and counts == {len(in_use)}
 
 
-def _newest_of_each(storage: Storage) -> list[Manifest]:
+def _newest_per_partition(storage: Storage) -> list[Manifest]:
     with suppress(FileNotFoundError):  # it was pruned after the listing
         contents = storage.read_newest("manifests", _MANIFEST)
         manifests = [_parse(name, content) for name, content in contents.items()]
@@ -193,7 +193,8 @@ def read_lake(storage: Storage) -> str:
         ) from error
     try:
         body = json.loads(data)
-        lake_id, version = str(body["lake_id"]), int(body["schema_version"])
+        lake_id = str(body["lake_id"])
+        version = int(body["schema_version"])
     except (ValueError, TypeError, KeyError) as error:
         raise DamagedFile(f"{LAKE_FILE} is damaged; restore it, or write the lake_id of any manifest to it") from error
     if version > SCHEMA_VERSION:

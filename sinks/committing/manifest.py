@@ -22,7 +22,7 @@ SCHEMA_VERSION: Final = 5
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
 
 NO_TOPIC_ID: Final = "A" * 22
-"""What brokers report for a topic without an ID, as those from before Kafka 2.8 are until an upgrade gives them one."""
+"""The ID that brokers report for a topic without one. Topics from before Kafka 2.8 get their ID in an upgrade."""
 
 Range = tuple[NonNegativeInt, NonNegativeInt]
 GapReason = Literal["expired", "topic_replaced", "lost_segment"]
@@ -50,7 +50,7 @@ class TopicState(_Part):
     """Where the first checkpoint started: every offset in `[first_offset, next_offset)` is accounted for."""
     next_offset: NonNegativeInt
     closed_offset: NonNegativeInt
-    """The next offset at the last close, which has judged every event below it."""
+    """`next_offset` at the time of the last close. That close saw every event below this offset."""
     undelivered: tuple[Range, ...] = ()
     """Offsets without a record: control records, aborted and compacted ones. Older ranges are archived."""
     removed: tuple[Range, ...] = ()
@@ -63,7 +63,7 @@ class TopicState(_Part):
         return topic_id == self.topic_id or NO_TOPIC_ID in {topic_id, self.topic_id}
 
     @model_validator(mode="after")
-    def _in_order(self) -> Self:
+    def _check_offsets(self) -> Self:
         if not self.first_offset <= self.next_offset:
             raise ValueError(f"topic {self.name}: next_offset is below first_offset")
         for name, ranges in (("undelivered", self.undelivered), ("removed", self.removed)):
@@ -90,7 +90,7 @@ class LogSpan(_Part):
 
 
 class Gap(_Part):
-    """A recorded loss of records. What is unknown is None."""
+    """A recorded loss of records. Unknown fields are None."""
 
     generation: int
     topic: str
@@ -118,7 +118,7 @@ class SegmentRef(StoredFile):
     has_carried: bool = False
     """Whether it has events that were carried over from an earlier generation."""
     awaits_close: bool = False
-    """Whether these were read after the last close of their generation, so that they may still turn out late."""
+    """Whether the carried events were read after the last close of their generation, and may still turn out late."""
 
 
 class ResidueRef(StoredFile):
@@ -137,7 +137,7 @@ class FileRef(StoredFile):
     columns: NonNegativeInt = 0
     """How many columns it has; 0 if that is in the manifest's `columns`."""
     flag_tags: str | None = None
-    """The flags that it has rows of; see `sinks.formats.file_index`. None for files from before format 3."""
+    """Hashes of the flag keys in the file; see `sinks.formats.file_index`. None for files from before format 3."""
     min_event_time: int | None = None
     """Recorded for `unit_events` only, whose directory tells when its rows arrived."""
     max_event_time: int | None = None
@@ -150,7 +150,7 @@ class ArchiveRef(StoredFile):
 
 
 class Close(_Part):
-    """One close. With the topics and the contracts, its results depend on nothing else.
+    """The parameters of one close. Its results depend only on these parameters, the topics and the contracts.
 
     An audit needs it: whether an event is late depends on the close that first saw it.
     """
@@ -166,11 +166,11 @@ class Close(_Part):
     everything: bool = False
     """Whether it closed all other windows too, as at the end of the input."""
     next_offsets: dict[str, NonNegativeInt]
-    """By topic: everything below was read when it ran."""
+    """By topic: all records below this offset had been read when the close ran."""
 
 
 class Removal(_Part):
-    """Rows that were deleted on purpose: when, by which rule and how many, but never whose."""
+    """A deliberate deletion of rows: its time, rule and row counts. It never names a unit."""
 
     at: int
     rule: str
@@ -180,7 +180,7 @@ class Removal(_Part):
 
 
 class Retired(_Part):
-    """A file that later manifests do not name. It stays for a while: a running query may have read an older one."""
+    """A file that is no longer in use. It stays for a while, since a running query may use an older manifest."""
 
     name: str
     at: int
@@ -200,12 +200,12 @@ class ContractUse(_Part):
 
 
 class Horizon(_Part):
-    """How far a flag's events reach."""
+    """The time limits of a flag's data: how far its events are decided, and how much retention has deleted."""
 
     longest_window: int
-    """µs, of all contract versions so far."""
+    """The longest metric window of all contract versions so far, in µs."""
     decided_through: int = 0
-    """The event time up to which all events are decided that a close has seen; 0 before the first close."""
+    """Every event up to this event time is decided, if a close has seen it; 0 before the first close."""
     events_since: int = 0
     """Events of windows that began earlier were deleted because of their age; 0 if none were."""
     facts_since: int = 0
@@ -245,20 +245,20 @@ class Manifest(_Part):
     awaits_backlog: bool = False
     """Whether the first close must wait for records that are being rerouted; see `pipeline.backlog`."""
     earlier_logs: tuple[LogSpan, ...] = ()
-    """What was read in earlier generations."""
+    """The offsets that were read in earlier generations."""
     inherited: Inheritance | None = None
     """What this generation started with; None in the first."""
     gaps: tuple[Gap, ...] = ()
     watermark: int | None = None
     closed_through: int | None = None
     strict_through: int = 0
-    """Windows that end by then take no early events: closes of version 1, which allowed none, may have closed them."""
+    """Windows that end by this time accept no early events, since a close of format 1 may have closed them."""
     segments: tuple[SegmentRef, ...] = ()
     residue: tuple[ResidueRef, ...] = ()
     files: tuple[FileRef, ...] = ()
     """All table files of the partition, oldest first; older ones are archived."""
     columns: dict[str, NonNegativeInt] = {}
-    """By table: how many columns the files of version 1 have, which do not say so themselves."""
+    """By table: the number of columns in files of format 1, whose `FileRef` does not record it."""
     replaced: tuple[str, ...] = ()
     """Table files that disappear as this manifest publishes the merged files in their directories."""
     archives: tuple[ArchiveRef, ...] = ()
@@ -272,7 +272,7 @@ class Manifest(_Part):
     totals: dict[str, NonNegativeInt] = {}
     """How many offsets have each fate since the first checkpoint."""
     deleted_names: tuple[tuple[str, str], ...] = ()
-    """Kind and name of the events without a flag of which some were deleted because of their age."""
+    """Kind and name of each event without a flag whose old rows retention has deleted."""
     expired_before: int = 0
     """Retention has deleted the records of days before this time."""
     removals: tuple[Removal, ...] = ()
@@ -296,7 +296,7 @@ class Manifest(_Part):
         return Log(self.generation, topic, self.partition)
 
     def logs(self) -> tuple[LogSpan, ...]:
-        """Return what was read in all generations, oldest first."""
+        """Return the offsets that were read in all generations, oldest first."""
         current = (
             LogSpan(
                 **self.log(topic.name)._asdict(),
@@ -344,21 +344,21 @@ class Manifest(_Part):
     def to_bytes(self) -> bytes:
         """Return the manifest as its JSON file, with its checksum."""
         body = self.model_dump(mode="json")
-        return _canonical({**body, "sha256": hashlib.sha256(_canonical(body)).hexdigest()})
+        return _canonical_json({**body, "sha256": hashlib.sha256(_canonical_json(body)).hexdigest()})
 
     @classmethod
     def from_bytes(cls, data: bytes, file: str) -> Self:
         """Read a manifest's JSON file; `file` names it in errors.
 
-        `DamagedFile` if it is not what `to_bytes` wrote, `LakeError` if a later version of this software wrote it.
+        Raises `DamagedFile` if the file was changed, or `LakeError` if a later version of this software wrote it.
         """
         try:
             body = json.loads(data)
-            claimed = body.pop("sha256")
+            stored_digest = body.pop("sha256")
         except (ValueError, AttributeError, KeyError, TypeError) as error:
             raise DamagedFile(f"{file} is no manifest: {WAY_OUT}") from error
-        text = _canonical(body)
-        if hashlib.sha256(text).hexdigest() != claimed:
+        text = _canonical_json(body)
+        if hashlib.sha256(text).hexdigest() != stored_digest:
             raise DamagedFile(f"{file} was changed after it was written: {WAY_OUT}")
         version = body.get("schema_version", 0)
         if version > SCHEMA_VERSION:
@@ -366,7 +366,7 @@ class Manifest(_Part):
                 f"{file} has schema version {version}, this software reads up to {SCHEMA_VERSION}; upgrade it"
             )
         if version == 1:
-            text = _canonical(version_1.upgraded(body))
+            text = _canonical_json(version_1.upgraded(body))
         try:
             return cls.model_validate_json(text)
         except ValidationError as error:
@@ -383,15 +383,15 @@ def staging(partition: int, seq: int, writer: str) -> str:
 def merged(ranges: Iterable[Range]) -> tuple[Range, ...]:
     """Return half-open ranges with the same offsets, sorted, disjoint, and none of them empty."""
     result: list[Range] = []
-    for first, following in sorted(ranges):
-        if first >= following:
+    for first, end in sorted(ranges):
+        if first >= end:
             continue
         if result and first <= result[-1][1]:
-            result[-1] = (result[-1][0], max(result[-1][1], following))
+            result[-1] = (result[-1][0], max(result[-1][1], end))
         else:
-            result.append((first, following))
+            result.append((first, end))
     return tuple(result)
 
 
-def _canonical(body: Mapping[str, object]) -> bytes:
+def _canonical_json(body: Mapping[str, object]) -> bytes:
     return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()

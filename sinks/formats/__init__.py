@@ -1,1 +1,1 @@
-"""The file formats of the lake: Parquet tables and segments."""
+"""The file formats of the lake. Start with `tables.py` for the Parquet tables, and `segments.py` for open events."""

@@ -1,4 +1,4 @@
-"""Columns of Arrow tables as arrays of numbers, with which the join and the rollback rules compute."""
+"""Converts Arrow columns to and from the NumPy arrays that the join and the rollback rules compute with."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,14 +20,14 @@ Booleans = npt.NDArray[np.bool_]
 
 @dataclass(frozen=True, slots=True)
 class Coded:
-    """A column as numbers into its distinct values, so that a rule is called once for each value, not for each row."""
+    """A dictionary-encoded column. Its methods call a function once per distinct value, instead of once per row."""
 
     codes: Integers
     values: Sequence[Any]
 
     @classmethod
     def of(cls, column: pa.ChunkedArray | pa.Array) -> "Coded":
-        """Return a column of texts; None stands for null."""
+        """Encode an Arrow column. Null becomes the value None."""
         coded = as_array(column).dictionary_encode()
         codes = (coded.indices.fill_null(len(coded.dictionary)) if coded.null_count else coded.indices).to_numpy()
         values = [*coded.dictionary.to_pylist(), None]
@@ -43,32 +43,34 @@ class Coded:
         return Coded(self.codes[rows], self.values)
 
     def paired(self, *others: "Coded") -> "Coded":
-        """Return this column and others as one, whose values are tuples: the combinations that occur."""
-        return reduce(_pair, others, self)
+        """Combine this column with others into one column of tuples."""
+        return reduce(_zip_columns, others, self)
 
-    def where(self, rule: Callable[..., bool]) -> Booleans:
-        """Return for which rows the rule holds. It takes a value, or all values of a combination."""
-        return np.array(self._answers(rule), np.bool_).take(self.codes)  # twice as fast as an index of 32 bits
+    def where(self, predicate: Callable[..., bool]) -> Booleans:
+        """Return a mask of the rows whose value meets the predicate. A tuple is passed as separate arguments."""
+        return np.array(self._map_values(predicate), np.bool_).take(self.codes)  # twice as fast as an index of 32 bits
 
-    def numbers(self, rule: Callable[..., int]) -> Integers:
-        """Return the number that the rule gives for each row."""
-        return np.array(self._answers(rule), np.int64).take(self.codes)
+    def numbers(self, function: Callable[..., int]) -> Integers:
+        """Map each row's value to an integer."""
+        return np.array(self._map_values(function), np.int64).take(self.codes)
 
-    def texts(self, rule: Callable[..., str | None] = lambda text: text) -> pa.DictionaryArray:
-        """Return the answers, which are texts or None, as dictionary codes."""
-        answers = pa.array(self._answers(rule), pa.string()).dictionary_encode()
-        return answers.take(pa.array(self.codes))
+    def texts(self, function: Callable[..., str | None] = lambda text: text) -> pa.DictionaryArray:
+        """Map each row's value to a string or None, and return a dictionary array."""
+        strings = pa.array(self._map_values(function), pa.string()).dictionary_encode()
+        return strings.take(pa.array(self.codes))
 
-    def _answers(self, rule: Callable[..., Any]) -> list[Any]:
-        return [rule(*value) if isinstance(value, tuple) else rule(value) for value in self.values]
+    def _map_values(self, function: Callable[..., Any]) -> list[Any]:
+        return [function(*value) if isinstance(value, tuple) else function(value) for value in self.values]
 
 
-def _pair(one: Coded, other: Coded) -> Coded:
-    # Only the pairs that occur: all that are possible may be far more than there are rows.
-    pairs = pa.array(one.codes * np.int64(len(other.values)) + other.codes).dictionary_encode()
-    numbers = [divmod(pair, len(other.values)) for pair in pairs.dictionary.to_pylist()]
-    before = [value if isinstance(value, tuple) else (value,) for value in one.values]
-    return Coded(pairs.indices.to_numpy(), [(*before[this], other.values[that]) for this, that in numbers])
+def _zip_columns(left: Coded, right: Coded) -> Coded:
+    # Encode only the pairs that occur. The possible pairs may far outnumber the rows.
+    pairs = pa.array(left.codes * np.int64(len(right.values)) + right.codes).dictionary_encode()
+    code_pairs = [divmod(pair, len(right.values)) for pair in pairs.dictionary.to_pylist()]
+
+    left_tuples = [value if isinstance(value, tuple) else (value,) for value in left.values]
+    values = [(*left_tuples[left_code], right.values[right_code]) for left_code, right_code in code_pairs]
+    return Coded(pairs.indices.to_numpy(), values)
 
 
 def as_array(column: pa.ChunkedArray | pa.Array) -> pa.Array:
@@ -84,7 +86,7 @@ def times(column: pa.ChunkedArray) -> Integers:
 
 
 def is_first(*keys: npt.NDArray[np.generic]) -> Booleans:
-    """Return where any of the keys differs from the entry before."""
+    """Return a mask of the rows that start a run of equal keys."""
     first = np.ones(len(keys[0]), bool)
     if len(first):
         first[1:] = np.logical_or.reduce([key[1:] != key[:-1] for key in keys])
@@ -92,14 +94,14 @@ def is_first(*keys: npt.NDArray[np.generic]) -> Booleans:
 
 
 def is_shared(*keys: npt.NDArray[np.generic]) -> Booleans:
-    """Return where all keys equal those of the entry before or after."""
+    """Return a mask of the rows whose keys all equal the keys of the previous or the next row."""
     shared = ~is_first(*keys)
     shared[:-1] |= shared[1:]
     return shared
 
 
 def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
-    """Return the keys and values of all maps, and the row of each; a null map has none."""
+    """Return the key, the value and the row number of every map entry. A null map has no entries."""
     array = as_array(maps)
     lists = array.cast(pa.list_(pa.struct([("key", array.type.key_type), ("value", array.type.item_type)])))
     keys, values = lists.flatten().flatten()
@@ -107,18 +109,18 @@ def entries(maps: pa.ChunkedArray) -> tuple[pa.Array, pa.Array, Integers]:
 
 
 def lookup(maps: pa.ChunkedArray, key: str) -> pa.Array:
-    """Return the value of a key in each map; null without it."""
+    """Return the value of a key in each map; null if the map lacks the key."""
     keys, values, row = entries(maps)
     if pa.types.is_dictionary(keys.type):
         is_key = np.asarray(pc.equal(keys.dictionary, key)).take(keys.indices.to_numpy())
     else:
         is_key = np.asarray(pc.equal(keys, key))
-    places = np.flatnonzero(is_key)
-    if not len(places):
+    matches = np.flatnonzero(is_key)
+    if not len(matches):
         return pa.nulls(len(maps), values.type)
-    place_of_row = np.full(len(maps), -1)
-    place_of_row[row[places]] = places
-    return values.take(pa.array(place_of_row, mask=place_of_row < 0))
+    entry_of_row = np.full(len(maps), -1)
+    entry_of_row[row[matches]] = matches
+    return values.take(pa.array(entry_of_row, mask=entry_of_row < 0))
 
 
 def meet(conditions: Iterable[Condition], events: pa.Table) -> Booleans:
@@ -131,21 +133,22 @@ def meet(conditions: Iterable[Condition], events: pa.Table) -> Booleans:
     return is_met
 
 
-def offsets(row: Integers, rows: int) -> pa.Array:
+def offsets(entry_rows: Integers, row_count: int) -> pa.Array:
     """Return where the entries of each row begin in a list or map, given the row of each entry, ascending."""
-    return pa.array(np.append(0, np.cumsum(np.bincount(row, minlength=rows))), pa.int32())
+    return pa.array(np.append(0, np.cumsum(np.bincount(entry_rows, minlength=row_count))), pa.int32())
 
 
 def table_of(
-    rows: pa.Table, others: Mapping[str, pa.ChunkedArray | pa.Array | str | int], schema: pa.Schema
+    rows: pa.Table, overrides: Mapping[str, pa.ChunkedArray | pa.Array | str | int], schema: pa.Schema
 ) -> pa.Table:
-    """Return the columns of the schema, from `others` or else from `rows`; texts may stay dictionary codes.
+    """Build a table of this schema from `overrides`, or else from `rows`. Strings may stay dictionary-encoded.
 
-    A text or number in `others` is the value of all rows.
+    A string or number in `overrides` is repeated in all rows.
     """
-    columns, fields = [], []
+    columns = []
+    fields = []
     for field in schema:
-        column = others[field.name] if field.name in others else rows[field.name]
+        column = overrides[field.name] if field.name in overrides else rows[field.name]
         if isinstance(column, str | int):
             column = pa.repeat(pa.scalar(column, field.type), len(rows))
         columns.append(column)

@@ -14,7 +14,7 @@ NO_FLAG: Final = "-"
 ANY_FLAG: Final = "*"
 """The tag of a file with too many flag keys to list; refused records can have any number."""
 
-_MOST_TAGS: Final = 500
+_MAX_TAGS: Final = 500
 
 
 @lru_cache(maxsize=4_096)
@@ -43,7 +43,7 @@ class FileIndex:
     def fields(self) -> dict[str, object]:
         """Return the fields of the file's `FileRef`."""
         tags = ANY_FLAG
-        if len(self._flag_keys) <= _MOST_TAGS:
+        if len(self._flag_keys) <= _MAX_TAGS:
             tags = " ".join(sorted(map(flag_tag, self._flag_keys)))
         return {
             "flag_tags": tags,

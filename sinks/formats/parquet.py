@@ -1,8 +1,8 @@
 """Writes Parquet files, and checks them when they are read.
 
-The options save a third of the CPU time and a tenth of the size of pyarrow's defaults: 0.54 µs and 21 bytes a fact
-instead of 0.93 µs and 25. Statistics only for columns that queries filter by save the most, then plain encoding of
-columns that hardly repeat, then deltas for times and offsets.
+Compared with pyarrow's defaults, the writer options save a third of the CPU time and a tenth of the size: 0.54 µs and
+21 bytes per fact instead of 0.93 µs and 25 bytes. In order of effect, they write statistics only for filter columns,
+use plain encoding for columns that hardly repeat, and use delta encoding for times and offsets.
 """
 
 import json
@@ -24,11 +24,11 @@ from sinks.storage import Sink, Storage, StoredFile
 ROW_GROUP_ROWS: Final = 122_880
 """DuckDB's default: one of its threads reads a row group at a time, and a filter can skip it."""
 
-_FEWEST_GROUP_ROWS: Final = 4_000
-"""For a row group of one kind of event. With fewer, its metadata takes longer to read than it saves."""
+_MIN_GROUP_ROWS: Final = 4_000
+"""A kind of event gets its own row group from this size. A smaller group's metadata costs more time than it saves."""
 
-_RETURNS: Final = 4
-"""Rows per unit from which a dictionary makes files smaller, and reading them a fifth faster."""
+_MIN_ROWS_PER_UNIT: Final = 4
+"""From this many rows per unit, dictionary-encoding the unit IDs makes files smaller, and reads a fifth faster."""
 
 BUFFER_BYTES: Final = 2**20
 """Pages are collected before they are written: each write takes the GIL from other threads."""
@@ -45,7 +45,7 @@ FILTERED: Final = frozenset(
         *("topic", "partition", "offset"),
     }
 )
-"""Columns that queries filter by: their row groups have the least and the greatest value."""
+"""Columns that queries filter by. Their row groups get min/max statistics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Stamp:
 
     @property
     def segment(self) -> str:
-        """How the names of its segments and residue begin."""
+        """The prefix of its segment and residue files."""
         return f"segments/p{self.partition:05d}/{self.seq:012d}-{self.writer}"
 
     def metadata(self) -> dict[str, str]:
@@ -83,59 +83,63 @@ class Stamp:
             "evidence.partition": str(self.partition),
             "evidence.seq": str(self.seq),
             "evidence.writer": self.writer,
-            "evidence.offsets": json.dumps({topic: list(each) for topic, each in sorted(self.offsets.items())}),
+            "evidence.offsets": json.dumps({topic: list(span) for topic, span in sorted(self.offsets.items())}),
             "evidence.pipeline_version": self.pipeline_version,
             "evidence.schema_version": str(SCHEMA_VERSION),
         }
 
 
-def write_pieces(sink: Sink, pieces: Iterable[pa.Table], schema: pa.Schema, stamp: Stamp) -> int:
+def write_pieces(sink: Sink, pieces: Iterable[pa.Table], schema: pa.Schema, origin: Stamp) -> int:
     """Write a Parquet file of exactly this schema, which may be larger than memory; return the number of its rows."""
-    waiting = iter(pieces)
-    first = next(waiting, schema.empty_table())
+    remaining = iter(pieces)
+    first = next(remaining, schema.empty_table())
     count = 0
     with (
         pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,
-        pq.ParquetWriter(buffer, schema, **_options(first)) as writer,
+        pq.ParquetWriter(buffer, schema, **_writer_options(first)) as writer,
     ):
-        writer.add_key_value_metadata(stamp.metadata())
-        for rows in chain([first], waiting):
-            for start, end in pairwise(_group_limits(rows)):
+        writer.add_key_value_metadata(origin.metadata())
+        for rows in chain([first], remaining):
+            for start, end in pairwise(_row_group_bounds(rows)):
                 writer.write_table(rows[start:end], row_group_size=ROW_GROUP_ROWS)
             count += len(rows)
     return count
 
 
-def gathered(pieces: Iterable[pa.Table], rows: int, size: int) -> Iterator[pa.Table]:
-    """Put small pieces together, up to so many rows and bytes; none of what is yielded is empty."""
-    waiting: list[pa.Table] = []
-    free_rows, free_size = rows, size
+def gathered(pieces: Iterable[pa.Table], max_rows: int, max_bytes: int) -> Iterator[pa.Table]:
+    """Concatenate consecutive small tables, up to the limits. Never yields an empty table."""
+    buffered: list[pa.Table] = []
+    buffered_rows = buffered_bytes = 0
     for piece in pieces:
-        more = piece.nbytes
-        if waiting and (piece.num_rows > free_rows or more > free_size):
-            yield pa.concat_tables(waiting).unify_dictionaries()
-            waiting, free_rows, free_size = [], rows, size
+        piece_bytes = piece.nbytes
+        if buffered and (buffered_rows + piece.num_rows > max_rows or buffered_bytes + piece_bytes > max_bytes):
+            yield pa.concat_tables(buffered).unify_dictionaries()
+            buffered = []
+            buffered_rows = buffered_bytes = 0
+
         if piece.num_rows:
-            waiting.append(piece)
-            free_rows, free_size = free_rows - piece.num_rows, free_size - more
-    if waiting:
-        yield pa.concat_tables(waiting).unify_dictionaries()
+            buffered.append(piece)
+            buffered_rows += piece.num_rows
+            buffered_bytes += piece_bytes
+
+    if buffered:
+        yield pa.concat_tables(buffered).unify_dictionaries()
 
 
-def write_parquet(storage: Storage, name: str, rows: pa.Table, schema: pa.Schema, stamp: Stamp) -> StoredFile:
+def write_parquet(storage: Storage, name: str, rows: pa.Table, schema: pa.Schema, origin: Stamp) -> StoredFile:
     """Write the rows, in their order, as one durable Parquet file of exactly this schema.
 
-    Texts may be dictionary-encoded, which halves the time. `ValueError` if the rows do not have this schema;
-    `StorageUnavailable` if the storage cannot take the file. Either way nothing remains of it.
+    Strings may be dictionary-encoded, which halves the time. Raises `ValueError` if the rows do not have this schema,
+    or `StorageUnavailable` if the write fails. Neither error leaves a partial file.
     """
-    rows = _fitted(rows, schema)
+    rows = _cast_to_schema(rows, schema)
     with storage.write(name) as sink:
-        write_pieces(sink, [rows], rows.schema, stamp)
+        write_pieces(sink, [rows], rows.schema, origin)
     return sink.file(name, len(rows))
 
 
-def _fitted(rows: pa.Table, schema: pa.Schema) -> pa.Table:
-    """Return the rows with this schema, texts dictionary-encoded or not; `ValueError` if they do not have it."""
+def _cast_to_schema(rows: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Cast the rows to the schema, but keep dictionary encoding. Raises `ValueError` if they do not match it."""
     if rows.column_names != schema.names:
         raise ValueError(f"rows have the columns {rows.column_names}, not {schema.names}")
     for field, column in zip(schema, rows.columns, strict=True):
@@ -157,26 +161,26 @@ def writer_partition(name: str) -> int:
     return int(name.rpartition("/p")[2].partition("-")[0])
 
 
-def stamp_in_place_of(files: Mapping[str, str], stamp: Stamp) -> Stamp:
-    """Return the stamp of a table file that takes the place of others: their newest checkpoint, and all their offsets.
+def stamp_in_place_of(files: Mapping[str, str], origin: Stamp) -> Stamp:
+    """Return the origin of a table file that replaces other files: their newest checkpoint, and all their offsets.
 
-    `files` has the source of each, by its name.
+    `files` maps the name of each replaced file to its local path.
     """
     offsets = dict[str, Range]()
     for source in files.values():
         metadata = pq.read_schema(source).metadata or {}
-        for topic, (first, following) in json.loads(metadata.get(b"evidence.offsets", b"{}")).items():
-            known = offsets.get(topic, (first, following))
-            offsets[topic] = (min(known[0], first), max(known[1], following))
+        for topic, (first, end) in json.loads(metadata.get(b"evidence.offsets", b"{}")).items():
+            known = offsets.get(topic, (first, end))
+            offsets[topic] = (min(known[0], first), max(known[1], end))
     return replace(
-        stamp,
+        origin,
         partition=writer_partition(next(iter(files))),
         seq=max(int(name.rsplit("-", 2)[1]) for name in files),
         offsets=offsets,
     )
 
 
-def _group_limits(rows: pa.Table) -> list[int]:
+def _row_group_bounds(rows: pa.Table) -> list[int]:
     """Return where row groups begin, and the end of the last one.
 
     A group ends with a long run of one kind of event, so that a query of another kind skips it.
@@ -184,29 +188,29 @@ def _group_limits(rows: pa.Table) -> list[int]:
     if "kind" not in rows.column_names:
         return [0, len(rows)]
     starts = np.flatnonzero(is_first(Coded.of(rows["kind"]).codes))
-    ends = starts[1:][np.diff(starts) >= _FEWEST_GROUP_ROWS]
-    return [0, *ends[ends <= len(rows) - _FEWEST_GROUP_ROWS].tolist(), len(rows)]
+    ends = starts[1:][np.diff(starts) >= _MIN_GROUP_ROWS]
+    return [0, *ends[ends <= len(rows) - _MIN_GROUP_ROWS].tolist(), len(rows)]
 
 
-def _unrepeated(rows: pa.Table) -> frozenset[str]:
-    """Return the leaf columns that a dictionary does not shrink. It does shrink the IDs of units that return."""
+def _high_cardinality_columns(rows: pa.Table) -> frozenset[str]:
+    """Return the leaf columns that a dictionary does not shrink. These include `unit_id`, unless units repeat."""
     ids = rows["unit_id"] if "unit_id" in rows.column_names else None
-    do_return = ids is not None and len(ids) >= _RETURNS * len(pc.unique(ids))
-    return UNREPEATED if do_return else UNREPEATED | {"unit_id"}
+    units_repeat = ids is not None and len(ids) >= _MIN_ROWS_PER_UNIT * len(pc.unique(ids))
+    return UNREPEATED if units_repeat else UNREPEATED | {"unit_id"}
 
 
-def _options(first_rows: pa.Table) -> dict[str, Any]:
+def _writer_options(first_rows: pa.Table) -> dict[str, Any]:
     leaves = [(field, leaf) for field in first_rows.schema for leaf in _leaves(field)]
-    unrepeated = _unrepeated(first_rows)
     deltas = {leaf for field, leaf in leaves if pa.types.is_timestamp(field.type) or field.name == "offset"}
+    without_dictionary = _high_cardinality_columns(first_rows) | deltas
     return {
         "compression": "zstd",
         "compression_level": 1,
         "write_batch_size": 8_192,  # rows: a tenth less time than with the default, 1,024
-        "use_dictionary": [leaf for _, leaf in leaves if leaf not in unrepeated and leaf not in deltas],
+        "use_dictionary": [leaf for _, leaf in leaves if leaf not in without_dictionary],
         "column_encoding": dict.fromkeys(deltas, "DELTA_BINARY_PACKED"),
         "write_statistics": [leaf for field, leaf in leaves if field.name in FILTERED],
-        "store_schema": False,  # Parquet's own types say all; Arrow's copy is 3 KB a file
+        "store_schema": False,  # Parquet's own types suffice, and Arrow's copy takes 3 KB per file
     }
 
 

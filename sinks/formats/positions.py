@@ -37,11 +37,13 @@ def are_among(records: pa.Table, offsets: Offsets) -> Booleans:
     is_among = np.zeros(len(records), np.bool_)
     logs = _logs(records)
     for code, log in enumerate(logs.values):
-        known = offsets.get(Log(*log), ())
-        if len(known):
+        sorted_offsets = offsets.get(Log(*log), ())
+        if len(sorted_offsets):
             in_log = logs.codes == code
-            asked = records["offset"].to_numpy()[in_log]
-            is_among[in_log] = np.take(known, np.searchsorted(known, asked), mode="clip") == asked
+            row_offsets = records["offset"].to_numpy()[in_log]
+            is_among[in_log] = (
+                np.take(sorted_offsets, np.searchsorted(sorted_offsets, row_offsets), mode="clip") == row_offsets
+            )
     return is_among
 
 

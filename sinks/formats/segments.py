@@ -1,10 +1,10 @@
 """The files that a later close reads: segments of open events, and the residue of closed windows.
 
 They are written under their final names, since readers find them only through a manifest. Each row has a hash of its
-unit ID, by which a close finds the events of a unit among millions: that takes a third of comparing texts.
+unit ID, by which a close finds the events of a unit among millions in a third of the time of comparing strings.
 
-The format is Arrow's own, since a close reads few columns of many files: that takes a third of the time of Parquet, and
-writing half of it. The files are half as large again.
+The format is Arrow IPC, since a close reads few columns of many files. Compared with Parquet, reading takes a third of
+the time and writing half, but the files are 50% larger.
 """
 
 import sys
@@ -43,7 +43,7 @@ RESIDUE: Final = pa.schema(
 """The columns of residue."""
 
 Batch: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
-"""Returns some columns of a few thousand rows."""
+"""Reads the named columns of one batch of a few thousand rows."""
 
 
 _F = TypeVar("_F", SegmentRef, ResidueRef)
@@ -71,134 +71,139 @@ class Source:
 
 
 _BATCH_ROWS: Final = 32_768
-"""Read at once. More save little where all rows are read, and are a waste where few are due."""
+"""Rows per batch. Larger batches hardly speed up a full scan, and waste time when a close needs few rows."""
 
 _BATCH_BYTES: Final = 32 * 2**20
 """Large rows are read in smaller batches, which take no more memory."""
 
 _RANGE_ROWS: Final = 8_192
-"""The most rows of a batch that has one range of hashes, on average. With fewer, its fixed cost outweighs the gain."""
+"""Rows are split by hash until batches average at most this size. Smaller batches cost more overhead than they save."""
 
 _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
-"""lz4 takes 0.4 µs and 80 bytes an event; without compression it is 0.2 µs and 440 bytes."""
+"""Writing with lz4 takes 0.4 µs and 80 bytes per event; without compression, 0.2 µs and 440 bytes."""
 
 
 def in_memory(rows: pa.Table) -> Source:
-    """Return rows of `SEGMENT` or `RESIDUE` as a source."""
+    """Return a reader for in-memory rows of `SEGMENT` or `RESIDUE`."""
     return Source([batch.select for batch in rows.to_batches()], len(rows))
 
 
-def stored(file: StoredFile, place: str | pa.BufferReader) -> Source:
-    """Return the rows of a segment or of residue, given what `Storage.source` returns for it.
+def stored(file: StoredFile, source: str | pa.BufferReader) -> Source:
+    """Open a segment or residue file, given its local path or its content.
 
-    The file stays open for as long as the source is used. Columns that it lacks are null.
+    The file stays open for as long as the reader is used. Columns that it lacks are null.
     """
     schema, since = (SEGMENT, file.min_event_time) if isinstance(file, SegmentRef) else (RESIDUE, 0)
-    rows = version_1.ParquetRows(place, schema) if version_1.wrote(file.name) else _ArrowRows(place)
+    rows = version_1.ParquetRows(source, schema) if version_1.wrote(file.name) else _ArrowRows(source)
 
     def read(number: int, columns: Sequence[str]) -> pa.RecordBatch:
         present = [name for name in columns if name in rows.names]
-        found = rows.read(number, present or ["flag_key"])  # any column gives the number of rows
+        batch = rows.read(number, present or ["flag_key"])  # any column gives the number of rows
         if len(present) == len(columns):
-            return found
-        arrays = [found[name] if name in present else pa.nulls(len(found), schema.field(name).type) for name in columns]
+            return batch
+        arrays = [batch[name] if name in present else pa.nulls(len(batch), schema.field(name).type) for name in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema([schema.field(name) for name in columns]))
 
     return Source([partial(read, number) for number in range(rows.batches)], file.rows, since)
 
 
 class _ArrowRows:
-    def __init__(self, place: str | pa.BufferReader) -> None:
-        self._place = pa.OSFile(place) if isinstance(place, str) else place
-        whole = pa.ipc.open_file(self._place)
-        self.names = whole.schema.names
-        self.batches = whole.num_record_batches
+    def __init__(self, source: str | pa.BufferReader) -> None:
+        self._file = pa.OSFile(source) if isinstance(source, str) else source
+        reader = pa.ipc.open_file(self._file)
+        self.names = reader.schema.names
+        self.batches = reader.num_record_batches
         self._readers: dict[tuple[str, ...], pa.RecordBatchFileReader] = {}
 
     def read(self, number: int, columns: Sequence[str]) -> pa.RecordBatch:
         wanted = tuple(columns)
         if wanted not in self._readers:
             options = pa.ipc.IpcReadOptions(included_fields=[*map(self.names.index, wanted)], use_threads=False)
-            self._readers[wanted] = pa.ipc.open_file(self._place, options=options)
+            self._readers[wanted] = pa.ipc.open_file(self._file, options=options)
         return self._readers[wanted].get_batch(number).select(columns)
 
 
 def hashed(rows: pa.Table) -> pa.Table:
-    """Return the rows as files have them, with the hash of each unit."""
+    """Append the column `unit_hash`, which segment and residue files store."""
     hashes = [unit_hashes(chunk) for chunk in rows["unit_id"].chunks]
     return rows.append_column(UNIT_HASH, pa.chunked_array(hashes, UNIT_HASH.type))
 
 
-def count_ranges(least: float) -> int:
-    """Return a number of hash ranges that is at least this. It is a power of two, so that ranges of any size align."""
-    return 1 << min(ceil(least) - 1, 2**16 - 1).bit_length()
+def count_ranges(minimum: float) -> int:
+    """Round a number of hash ranges up to a power of two, so that ranges of different sizes align."""
+    return 1 << min(ceil(minimum) - 1, 2**16 - 1).bit_length()
 
 
 def hash_ranges(rows: pa.Table, count: int) -> npt.NDArray[np.uint16]:
-    """Return into which of so many equal ranges the hash of each row's unit falls."""
+    """Divide all hashes into `count` equal ranges, and return the range of each row's unit."""
     highest_bits = rows["unit_hash"].to_numpy() >> 32
     return (highest_bits * np.uint64(count) >> 32).astype(np.uint16)  # type: ignore[no-any-return]
 
 
 def write_segment(
-    storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0, *, ranges: int = 1
+    storage: Storage, pieces: Iterable[pa.Table], origin: Stamp, part: int = 0, *, ranges: int = 1
 ) -> SegmentRef | None:
     """Write the events of all pieces, rows of `SEGMENT`, as a durable segment.
 
     Returns None, and writes no file, if there are no rows. `part` distinguishes the segments of one checkpoint. The
     memory it takes is that of the largest piece, or of a batch.
 
-    Events keep their order. With several `ranges`, only those of a unit do: each batch then has one range of unit
-    hashes. That takes 0.3 µs an event, and spares each part of a close reading the events of all other parts, at
-    0.15 µs each. More ranges than parts only make batches small, which slows all readers.
+    Events keep their order. With several `ranges`, each batch has one range of unit hashes, and the order holds only
+    within a unit. That costs 0.3 µs per event, but each part of a close then skips the events of all other parts, which
+    saves 0.15 µs per event. More ranges than parts only make batches small, which slows all readers.
     """
-    ends = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
-    name = f"{stamp.segment}-{part}.arrow"
+    aggregates = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
+    name = f"{origin.segment}-{part}.arrow"
     divided = (_divide_by_hash(group, ranges) for group in gathered(pieces, sys.maxsize, _BATCH_BYTES))
     groups = divided if ranges > 1 else _combine(pieces)
-    written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], ends)
+    written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], aggregates)
     if written is None:
         return None
+
     file, spans = written
-    own = spans.filter(spans["origin_generation"].is_null())
-    offsets = own.group_by("topic").aggregate([("offset_min", "min"), ("offset_max", "max")])
+    this_generation = spans.filter(spans["origin_generation"].is_null())
+    offsets = this_generation.group_by("topic").aggregate([("offset_min", "min"), ("offset_max", "max")])
     return SegmentRef(
         **dict(file),
         min_event_time=pc.min(spans["event_time_min"]).value,
         max_event_time=pc.max(spans["event_time_max"]).value,
-        flags=_latest(spans, "event_time_max"),
+        flags=_latest_by_flag(spans, "event_time_max"),
         offsets={topic: (first, last) for topic, first, last in zip(*offsets.to_pydict().values(), strict=True)},
-        has_carried=len(own) < len(spans),
+        has_carried=len(this_generation) < len(spans),
     )
 
 
-def write_residue(storage: Storage, pieces: Iterable[pa.Table], stamp: Stamp, part: int = 0) -> ResidueRef | None:
+def write_residue(storage: Storage, pieces: Iterable[pa.Table], origin: Stamp, part: int = 0) -> ResidueRef | None:
     """Write closed windows, rows of `RESIDUE`, as `write_segment` does events."""
-    name = f"{stamp.segment}-{part}.residue.arrow"
+    name = f"{origin.segment}-{part}.residue.arrow"
     written = _write(storage, name, _combine(pieces), RESIDUE, ["flag_key"], [("window_end", "max")])
-    return written and ResidueRef(**dict(written[0]), flags=_latest(written[1], "window_end_max"))
+    if written is None:
+        return None
+
+    file, spans = written
+    return ResidueRef(**dict(file), flags=_latest_by_flag(spans, "window_end_max"))
 
 
 def write_again(
     storage: Storage,
     files: Iterable[_F],
-    stamp: Stamp,
-    which: Callable[[_F], bool],
-    rest: Callable[[pa.Table], pa.Table] = lambda rows: rows,
+    origin: Stamp,
+    needs_rewrite: Callable[[_F], bool],
+    transform: Callable[[pa.Table], pa.Table] = lambda rows: rows,
 ) -> tuple[_F, ...]:
-    """Return segments or residue with some of them written again: those `which` holds for, with the `rest` of rows."""
-    found: list[Any] = []
+    """Rewrite the selected segment or residue files through `transform`. Return all files that still have rows."""
+    next_files: list[Any] = []
     for part, file in enumerate(files):
-        if which(file):
+        if needs_rewrite(file):
             schema, write = (SEGMENT, write_segment) if isinstance(file, SegmentRef) else (RESIDUE, write_residue)
             rows = stored(file, storage.source(file)).tables(schema.names)
-            written = write(storage, map(rest, rows), stamp, part)
+            written = write(storage, map(transform, rows), origin, part)
             if written is not None and isinstance(file, SegmentRef):
                 written = written.model_copy(update={"awaits_close": file.awaits_close})
-            found.append(written)
+            next_files.append(written)
         else:
-            found.append(file)
-    return tuple(filter(None, found))
+            next_files.append(file)
+    return tuple(filter(None, next_files))
 
 
 def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -206,9 +211,9 @@ def _combine(pieces: Iterable[pa.Table]) -> Iterator[pa.Table]:
     return map(pa.Table.combine_chunks, gathered(pieces, _BATCH_ROWS, _BATCH_BYTES))
 
 
-def _divide_by_hash(group: pa.Table, most: int) -> pa.Table:
+def _divide_by_hash(group: pa.Table, max_ranges: int) -> pa.Table:
     """Return the rows with a chunk for each range of hashes."""
-    ranges = hash_ranges(group, count_ranges(min(most, len(group) / _RANGE_ROWS)))
+    ranges = hash_ranges(group, count_ranges(min(max_ranges, len(group) / _RANGE_ROWS)))
     rows = group.take(np.argsort(ranges, kind="stable"))
     bounds = accumulate(np.bincount(ranges), initial=0)
     return pa.concat_tables(rows[first:end] for first, end in pairwise(bounds))
@@ -220,15 +225,15 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     groups: Iterator[pa.Table],
     schema: pa.Schema,
     keys: list[str],
-    ends: list[tuple[str, str]],
+    aggregates: list[tuple[str, str]],
 ) -> tuple[StoredFile, pa.Table] | None:
-    """Write the rows; return the file and the `ends` of its rows by `keys`, or None if there are no rows."""
+    """Write the rows. Return the file and the `aggregates` grouped by `keys`, or None if there are no rows."""
     group = next(groups, None)
     if group is None:
         return None
 
     rows = 0
-    found = []
+    statistics = []
     dictionaries = _first_dictionaries(schema)
     with (
         storage.write(name) as sink,
@@ -237,16 +242,16 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     ):
         while group is not None:
             dictionaries = _append(file, group, dictionaries)
-            found.append(group.group_by(keys, use_threads=False).aggregate(ends))
+            statistics.append(group.group_by(keys, use_threads=False).aggregate(aggregates))
             rows += len(group)
             del group  # frees its memory before the next one is read
             group = next(groups, None)
-    return sink.file(name, rows), pa.concat_tables(found).unify_dictionaries()
+    return sink.file(name, rows), pa.concat_tables(statistics).unify_dictionaries()
 
 
 def _append(file: pa.RecordBatchFileWriter, rows: pa.Table, dictionaries: pa.Table) -> pa.Table:
-    """Write rows to a file that has the dictionaries of a table without rows; return those that it has then."""
-    # The dictionary of a file can only grow, so that of the rows must begin with it.
+    """Append rows to a file. `dictionaries` is an empty table with the file's dictionaries; return its new value."""
+    # A file's dictionary can only grow, so the rows' dictionary must begin with the file's entries.
     unified = pa.concat_tables([dictionaries, rows]).unify_dictionaries()
     batches = [batch for batch in unified.to_batches(_BATCH_ROWS) if len(batch)]
     for batch in batches:
@@ -260,19 +265,20 @@ def _first_dictionaries(schema: pa.Schema) -> pa.Table:
 
     Arrow adds to a file's dictionary only if that is not empty, and a column may be null in the first batches.
     """
-    return pa.Table.from_arrays([_without_rows(field.type) for field in schema], schema=schema)
+    return pa.Table.from_arrays([_empty_array(field.type) for field in schema], schema=schema)
 
 
-def _without_rows(kind: pa.DataType) -> pa.Array:
+def _empty_array(kind: pa.DataType) -> pa.Array:
     if pa.types.is_dictionary(kind):
         return pa.DictionaryArray.from_arrays(pa.array([], kind.index_type), pa.array([""], kind.value_type))
     if pa.types.is_map(kind):
-        return pa.MapArray.from_arrays([0], _without_rows(kind.key_type), _without_rows(kind.item_type), kind)
+        return pa.MapArray.from_arrays([0], _empty_array(kind.key_type), _empty_array(kind.item_type), kind)
     return pa.array([], kind)
 
 
-def _latest(rows: pa.Table, time: str) -> dict[str, int]:
+def _latest_by_flag(rows: pa.Table, time: str) -> dict[str, int]:
     """Return the latest time of each flag key, in µs."""
     latest = rows.group_by("flag_key", use_threads=False).aggregate([(time, "max")])
-    flags, times = latest["flag_key"].to_pylist(), latest[f"{time}_max"].cast(pa.int64()).to_pylist()
+    flags = latest["flag_key"].to_pylist()
+    times = latest[f"{time}_max"].cast(pa.int64()).to_pylist()
     return dict(sorted(zip(flags, times, strict=True)))

@@ -1,7 +1,7 @@
 """Writes the rows of a checkpoint as few table files.
 
-A close decides events piece by piece, and a piece has rows of many days, of some only a few. Each file takes 4 ms to
-write and as much in every readout, so rows wait for others of their day.
+A close decides events piece by piece, and a piece may have only a few rows for each of many days. A file takes 4 ms to
+write, and another 4 ms in every readout, so rows are buffered by table and day.
 """
 
 from collections import Counter, defaultdict
@@ -22,12 +22,12 @@ _Directory: TypeAlias = tuple[str, int]
 
 
 class TableWriter:
-    """Takes rows of any table. Up to `waiting` bytes of them are written only by `finish`."""
+    """Buffers rows of any table. When the buffer is full, it writes the day with the most bytes."""
 
-    def __init__(self, storage: Storage, stamp: Stamp, waiting: int) -> None:
+    def __init__(self, storage: Storage, origin: Stamp, waiting: int) -> None:
         self._storage = storage
-        self._stamp = stamp
-        self._waiting = waiting
+        self._origin = origin
+        self._max_buffered_bytes = waiting
         self._pieces = defaultdict[_Directory, list[pa.Table]](list)
         self._sizes = Counter[_Directory]()
         self._parts = Counter[_Directory]()
@@ -41,12 +41,12 @@ class TableWriter:
             self._pieces[table, day].append(piece)
             self._sizes[table, day] += piece.nbytes
 
-        while self._sizes.total() > self._waiting:
+        while self._sizes.total() > self._max_buffered_bytes:
             [(largest, _)] = self._sizes.most_common(1)
             self._write(largest)
 
     def finish(self) -> list[FileRef]:
-        """Write the rows that wait, and return all staged files."""
+        """Write the buffered rows, and return all staged files."""
         for directory in sorted(self._pieces):
             self._write(directory)
         return self._files
@@ -54,5 +54,5 @@ class TableWriter:
     def _write(self, directory: _Directory) -> None:
         del self._sizes[directory]
         rows = pa.concat_tables(self._pieces.pop(directory)).unify_dictionaries()
-        self._files += stage_table(self._storage, directory[0], rows, self._stamp, self._parts[directory])
+        self._files += stage_table(self._storage, directory[0], rows, self._origin, self._parts[directory])
         self._parts[directory] += 1

@@ -25,80 +25,80 @@ from sinks.storage import Storage, StoredFile
 _text = pa.string()
 
 
-def _must(name: str, kind: pa.DataType) -> pa.Field:
+def _required(name: str, kind: pa.DataType) -> pa.Field:
     return pa.field(name, kind, nullable=False)
 
 
-def _texts(*names: str) -> list[pa.Field]:
-    return [_must(name, _text) for name in names]
+def _required_strings(*names: str) -> list[pa.Field]:
+    return [_required(name, _text) for name in names]
 
 
-def _like_events(*names: str) -> list[pa.Field]:
+def _event_fields(*names: str) -> list[pa.Field]:
     """Return columns that decoded events have too."""
     return [utf8(EVENT).field(name) for name in names]
 
 
-_PARTITION: Final = _must("partition", pa.int32())
+_PARTITION: Final = _required("partition", pa.int32())
 _GENERATION: Final = pa.field("generation", pa.int32())  # files of formats 1 and 2 lack it
 _NUMBERS: Final = pa.map_(_text, pa.float64())
 
 FACTS: Final = pa.schema(
     [
-        _must("flag_key", _text),
+        _required("flag_key", _text),
         pa.field("experiment_key", _text),
-        *_texts("unit_id", "assignment_unit", "variation"),
+        *_required_strings("unit_id", "assignment_unit", "variation"),
         pa.field("state", _text),
-        *(_must(name, TIMESTAMP) for name in ("window_start", "window_end", "last_exposure_at")),
-        *(_must(name, pa.int64()) for name in ("exposures", "fallbacks", "failures")),
-        *_texts(*DIMENSIONS),
-        *(_must(name, pa.int64()) for name in ("outcomes", "guardrails")),
-        _must("metrics", _NUMBERS),
-        _must("flags", pa.list_(_text)),
-        _must("clean", pa.bool_()),
-        _must("attributes", pa.map_(_text, _text)),
-        _must("contract_version", _text),
+        *(_required(name, TIMESTAMP) for name in ("window_start", "window_end", "last_exposure_at")),
+        *(_required(name, pa.int64()) for name in ("exposures", "fallbacks", "failures")),
+        *_required_strings(*DIMENSIONS),
+        *(_required(name, pa.int64()) for name in ("outcomes", "guardrails")),
+        _required("metrics", _NUMBERS),
+        _required("flags", pa.list_(_text)),
+        _required("clean", pa.bool_()),
+        _required("attributes", pa.map_(_text, _text)),
+        _required("contract_version", _text),
         _PARTITION,
-        _must("checkpoint", pa.int64()),
+        _required("checkpoint", pa.int64()),
     ]
 )
 
 EVENTS: Final = pa.schema(
     [
-        *_texts("flag_key", "unit_id", "fact_variation"),
-        _must("window_start", TIMESTAMP),
-        *_like_events("kind", "topic"),
+        *_required_strings("flag_key", "unit_id", "fact_variation"),
+        _required("window_start", TIMESTAMP),
+        *_event_fields("kind", "topic"),
         _PARTITION,
-        *_like_events("offset", "event", "event_time", "variation"),
-        _must("mismatched", pa.bool_()),
-        _must("values", _NUMBERS),
-        *_like_events(*DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
-        *_like_events("contract_version", "trace_id"),
-        *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
+        *_event_fields("offset", "event", "event_time", "variation"),
+        _required("mismatched", pa.bool_()),
+        _required("values", _NUMBERS),
+        *_event_fields(*DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
+        *_event_fields("contract_version", "trace_id"),
+        *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
-        *_like_events("settings"),
+        *_event_fields("settings"),
     ]
 )
 
 UNJOINED: Final = pa.schema(
     [
-        *_texts("reason", "topic"),
+        *_required_strings("reason", "topic"),
         _PARTITION,
-        *_like_events("offset", "event_time"),
-        *_texts("flag_key", "unit_id", "variation", "value", "contract_version"),
+        *_event_fields("offset", "event_time"),
+        *_required_strings("flag_key", "unit_id", "variation", "value", "contract_version"),
         # The decoded event, so that readouts can count late records. Files of formats 1 and 2 lack these.
         *(pa.field(name, _text) for name in ("kind", "event")),
-        *_like_events("values", *DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
-        *_like_events("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
+        *_event_fields("values", *DIMENSIONS, "fallback_used", "failed", "guardrail", "severity", "confirmed"),
+        *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
-        *_like_events("trace_id", "settings"),
+        *_event_fields("trace_id", "settings"),
     ]
 )
 
 REFUSED: Final = pa.schema(
     [
-        *_texts("reason", "stage", "topic"),
+        *_required_strings("reason", "stage", "topic"),
         _PARTITION,
-        *_like_events("offset", "record_time"),
+        *_event_fields("offset", "record_time"),
         *(pa.field(name, _text) for name in ("flag_key", "variation", "unit_id")),
         pa.field("event_time", TIMESTAMP),
         _GENERATION,
@@ -108,11 +108,11 @@ REFUSED: Final = pa.schema(
 
 UNIT_EVENTS: Final = pa.schema(
     [
-        *_like_events("unit_id", "kind", "event", "event_time", "event_id"),
-        _must("values", _NUMBERS),
-        *_like_events("guardrail", "severity", "confirmed", "attributes", "topic"),
+        *_event_fields("unit_id", "kind", "event", "event_time", "event_id"),
+        _required("values", _NUMBERS),
+        *_event_fields("guardrail", "severity", "confirmed", "attributes", "topic"),
         _PARTITION,
-        *_like_events("offset", "record_time"),
+        *_event_fields("offset", "record_time"),
         _GENERATION,
     ]
 )
@@ -144,21 +144,20 @@ ORDERS: Final = {
 }
 
 
-def stage_table(storage: Storage, table: str, rows: pa.Table, stamp: Stamp, part: int = 0) -> tuple[FileRef, ...]:
-    """Write the rows of one table to the staging directory of their checkpoint, one durable file a day.
+def stage_table(storage: Storage, table: str, rows: pa.Table, origin: Stamp, part: int = 0) -> tuple[FileRef, ...]:
+    """Write the rows of one table to the staging directory of their checkpoint, one durable file per day.
 
-    Several parts of a table in one checkpoint are numbered from 0. Without rows, no file is written. `ValueError` if
-    the rows do not have the schema of the table. Rows in the table's order are written as they are; sorting others
-    costs about as much as writing them.
+    Several parts of a table in one checkpoint are numbered from 0. Without rows, no file is written. Unsorted rows take
+    about twice as long as rows in the table's order. Raises `ValueError` if the rows do not have the table's schema.
     """
     files = []
-    for day, of_day in partition_by_day(rows, ORDERS[table]):
-        place = f"{table}/dt={day.isoformat()}/{stamp.file}{f'.{part}' if part else ''}.parquet"
-        staged = f"{stamp.staging}.{table}.{day.isoformat()}.{part}.parquet"
-        written = write_parquet(storage, staged, of_day, TABLES[table], stamp)
+    for day, day_rows in partition_by_day(rows, ORDERS[table]):
+        path = f"{table}/dt={day.isoformat()}/{origin.file}{f'.{part}' if part else ''}.parquet"
+        staged = f"{origin.staging}.{table}.{day.isoformat()}.{part}.parquet"
+        written = write_parquet(storage, staged, day_rows, TABLES[table], origin)
         index = FileIndex()
-        index.add(of_day)
-        files.append(staged_file(table, f"tables/{place}", written, index))
+        index.add(day_rows)
+        files.append(staged_file(table, f"tables/{path}", written, index))
     return tuple(files)
 
 
@@ -181,7 +180,7 @@ def table_source(storage: Storage, file: FileRef) -> str:
 def read_table_file(
     storage: Storage, file: FileRef, columns: Iterable[str], coded: Collection[str] = ()
 ) -> Iterator[pa.Table]:
-    """Yield a file's rows by row group, with those of the columns that its table has.
+    """Yield a file's rows by row group. Requested columns that its table does not have are skipped.
 
     Columns that an older file lacks are null, except `generation`, which is 1. Texts of the `coded` columns stay
     dictionary codes.
@@ -202,7 +201,7 @@ def read_table_file(
 
 
 def edits_of(name: str) -> int:
-    """Return how often rows were deleted or changed in a table file and in those that it was merged from."""
+    """Return how often rows were deleted or changed in a table file, including the files that were merged into it."""
     match = re.search(r"\.e(\d+)\.parquet$", name)
     return int(match[1]) if match else 0
 
@@ -222,13 +221,15 @@ def partition_by_day(rows: pa.Table, order: Order) -> Iterator[tuple[date, pa.Ta
     """Yield each day (UTC) that has rows, in order, with its rows in the order of the table."""
     if not rows.num_rows:
         return
-    days = _ranks(rows[order.day]) // DAY
+    days = _sort_keys(rows[order.day]) // DAY
     first = int(days.min())
     # Small numbers are sorted ten times as fast as large ones, except times, which come nearly in order.
-    keys = [_small(days - first), *(_ranks(rows[name]) for name in order.by)]
+    keys = [_downcast(days - first), *(_sort_keys(rows[name]) for name in order.by)]
     indices = np.lexsort(keys[::-1])
     if (np.diff(indices) != 1).any():
-        rows, days = rows.take(pa.array(indices)), days[indices]
+        rows = rows.take(pa.array(indices))
+        days = days[indices]
+
     starts = np.flatnonzero(np.diff(days, prepend=days[0] - 1))
     for start, end in zip(starts, [*starts[1:], len(days)], strict=True):
         yield _EPOCH + timedelta(days=int(days[start])), rows.slice(start, end - start)
@@ -237,14 +238,14 @@ def partition_by_day(rows: pa.Table, order: Order) -> Iterator[tuple[date, pa.Ta
 _EPOCH: Final = date(1970, 1, 1)
 
 
-def _ranks(column: pa.ChunkedArray) -> np.ndarray[tuple[int], np.dtype[Any]]:
-    """Return numbers in the same order as the times or texts; those of times are µs."""
+def _sort_keys(column: pa.ChunkedArray) -> np.ndarray[tuple[int], np.dtype[Any]]:
+    """Return integers that sort like the column: µs for times, and ranks for strings."""
     if pa.types.is_timestamp(column.type):
         return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
     codes = column.combine_chunks().dictionary_encode()
     ranks = np.argsort(np.argsort(np.array(codes.dictionary.to_pylist(), dtype=object)))
-    return _small(ranks)[codes.indices.to_numpy()]  # type: ignore[no-any-return]
+    return _downcast(ranks)[codes.indices.to_numpy()]  # type: ignore[no-any-return]
 
 
-def _small(numbers: np.ndarray[tuple[int], np.dtype[np.int64]]) -> np.ndarray[tuple[int], np.dtype[Any]]:
+def _downcast(numbers: np.ndarray[tuple[int], np.dtype[np.int64]]) -> np.ndarray[tuple[int], np.dtype[Any]]:
     return numbers.astype(np.min_scalar_type(int(numbers.max(initial=0))))

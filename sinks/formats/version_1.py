@@ -1,6 +1,6 @@
-"""Version 1, of the releases 0.0.1 and 0.0.2, which wrote two formats under one number.
+"""Reads lake format 1. The releases 0.0.1 and 0.0.2 wrote two different formats under that number.
 
-In both, no window took outcomes from before its start. That of 0.0.2 is version 2 otherwise. In that of 0.0.1,
+In both, no window took outcomes from before its start. Apart from that, 0.0.2 wrote format 2. In a lake of 0.0.1,
 
 - a manifest may say that a circuit breaker stopped the partition, and has no time for flags without a close;
 - segments and residue are Parquet, without the hashes of units;
@@ -47,13 +47,13 @@ def upgraded(manifest: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def restore(storage: "Storage", staging: str, replaced: Collection[str]) -> None:
-    """Give table files their names back that a compaction of 0.0.1 has left in `staging`, the prefix of its files.
+    """Restore the table files that a compaction of 0.0.1 left under the prefix `staging`.
 
-    Where a file system cannot exchange two directories, as NFS, a worker that died between two renames left them there.
+    This happens if a worker died between two renames, on a file system that cannot swap directories, such as NFS.
     """
     swapped = f"{staging}/swapped"
     names = {re.sub(r"/old\d+/", "/", name).removeprefix(f"{swapped}/"): name for name in storage.list(swapped)}
-    storage.copy({name: left for name, left in names.items() if "/old" in left and name not in replaced})
+    storage.copy({name: leftover for name, leftover in names.items() if "/old" in leftover and name not in replaced})
 
 
 def wrote(name: str) -> bool:
@@ -64,9 +64,9 @@ def wrote(name: str) -> bool:
 class ParquetRows:
     """A segment or residue in Parquet, read a row group at a time."""
 
-    def __init__(self, place: str | pa.BufferReader, schema: pa.Schema) -> None:
+    def __init__(self, source: str | pa.BufferReader, schema: pa.Schema) -> None:
         """Open the file; `schema` has the types of its columns."""
-        self._file = pq.ParquetFile(place)
+        self._file = pq.ParquetFile(source)
         self._schema = schema
         self.names = [*self._file.schema_arrow.names, "unit_hash"]
         self.batches = self._file.num_row_groups

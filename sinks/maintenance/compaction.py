@@ -1,7 +1,7 @@
 """Merges small table files of past days into few large ones, while others read and write the lake.
 
-Each close writes a file for each table, day and partition. A compaction merges those of one partition, table and day up
-to `TARGET` bytes. It is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`):
+Each close writes a file for each table, day and partition. A compaction merges the files of one partition, table and
+day up to `TARGET_BYTES`. It is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`):
 
 1. *stage*: each small file is verified against its CRC-32; the rows of all are sorted and written to one new file in
    the staging directory.
@@ -41,9 +41,9 @@ TARGET: Final = 64 << 20
 FEWEST: Final = 4
 """Number of files of a table and day from which merging is worth it."""
 
-_FACTOR: Final = 4  # a file this many times as large as all smaller ones together is not merged with them
-_ROUND_BYTES: Final = TARGET  # in one compaction: some seconds of work, at 2 to 3 µs a row
-_ROUND_FILES: Final = 2_000  # in one compaction: its manifest names them, 80 bytes each
+_MAX_SIZE_RATIO: Final = 4  # a file this many times as large as all smaller ones together is not merged with them
+_MAX_ROUND_BYTES: Final = TARGET  # in one compaction: some seconds of work, at 2 to 3 µs a row
+_MAX_ROUND_FILES: Final = 2_000  # in one compaction: its manifest names them, 80 bytes each
 _THREADS: Final = 1  # leaves the other cores to reading and checkpoints
 
 Group = tuple[FileRef, ...]
@@ -56,25 +56,26 @@ def decided_through(manifest: Manifest) -> int:
 
 
 def groups_to_merge(files: Iterable[FileRef], through: int, fewest: int = FEWEST) -> list[Group]:
-    """Return what to merge, oldest first, at most one group per table, day and writing partition.
+    """Return the groups of files to merge, oldest first, at most one group per table, day and writing partition.
 
-    Of days that ended by `through` (µs), a group has at least `fewest` files and about `TARGET` bytes at most, smallest
-    files first. A file is left out while it is much larger than all smaller ones together. So a few late rows do not
-    rewrite a whole day, and the times that a row is rewritten grow with the logarithm of the number of files.
+    Only days that ended by `through` (µs) are merged. A group has at least `min_files` files and at most about
+    `TARGET_BYTES`, smallest files first. A file is left out while it is much larger than all smaller files together. So
+    a few late rows do not rewrite a whole day, and a row is rewritten O(log n) times for n files.
 
-    Tables by day of arrival may get a file from each checkpoint, so theirs are merged on the same day, too. Files that
-    lack columns are written again, of any day, size and number.
+    Tables that are partitioned by record time may get a file from every checkpoint, so their current day is merged too.
+    Files that lack columns are always rewritten, whatever their day, size and number.
     """
     days: dict[tuple[int, str, int], list[FileRef]] = {}
     for file in files:
         days.setdefault((day_of(file), file.table, writer_partition(file.name)), []).append(file)
+
     groups = []
-    for (day, table, _), found in sorted(days.items()):
-        if narrow := [file for file in found if lacks_columns(file)]:
-            groups.append(_smallest(narrow))
+    for (day, table, _), day_files in sorted(days.items()):
+        if outdated := [file for file in day_files if lacks_columns(file)]:
+            groups.append(_smallest_files(outdated))
         elif ORDERS[table].day == "record_time" or day + DAY <= through:
-            alike = _alike([file for file in found if file.size * 2 < TARGET])
-            groups += [alike] if len(alike) >= fewest else []
+            similar = _files_of_similar_size([file for file in day_files if file.size * 2 < TARGET])
+            groups += [similar] if len(similar) >= fewest else []
     return groups
 
 
@@ -83,27 +84,27 @@ def lacks_columns(file: FileRef) -> bool:
     return file.columns < len(TABLES[file.table])
 
 
-def _alike(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
-    """Return the smallest files, up to TARGET bytes in all, without those much larger than all smaller ones."""
-    alike = [*_smallest(files)]
-    smaller = sum(file.size for file in alike)
-    while alike:
-        smaller -= alike[-1].size
-        if alike[-1].size <= _FACTOR * smaller:
+def _files_of_similar_size(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
+    """Return the smallest files, up to TARGET_BYTES in all, except any that is much larger than the rest together."""
+    similar = [*_smallest_files(files)]
+    smaller_bytes = sum(file.size for file in similar)
+    while similar:
+        smaller_bytes -= similar[-1].size
+        if similar[-1].size <= _MAX_SIZE_RATIO * smaller_bytes:
             break
-        alike.pop()
-    return tuple(alike)
+        similar.pop()
+    return tuple(similar)
 
 
-def _smallest(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
-    """Return the smallest files, up to TARGET bytes in all, at least one."""
+def _smallest_files(files: Sequence[FileRef]) -> tuple[FileRef, ...]:
+    """Return the smallest files, up to TARGET_BYTES in all, but at least one file."""
     ordered = sorted(files, key=lambda file: (file.size, file.name))
     sums = [*accumulate(file.size for file in ordered)]
     return tuple(ordered[: max(bisect_right(sums, TARGET), 1)])
 
 
 class Compactor:
-    """Compacts any partition. A call blocks for as long as disks take, some seconds of work at most.
+    """Compacts any partition. A call blocks for a few seconds of work at most, plus the time for I/O.
 
     Use one partition from one thread at a time, and not while it has a checkpoint running.
     """
@@ -118,72 +119,72 @@ class Compactor:
         fewest: int = FEWEST,
         on_step: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """`clock`, `new_id` and `on_step` are as for a `Checkpointer`, with `steps("compact")`.
+        """`clock`, `new_id` and `on_step` are as for a `PartitionRewriter` named "compact".
 
-        DuckDB sorts in `memory_limit`, and on disk beyond it. `fewest` files of a table and day are merged.
+        DuckDB sorts within `memory_limit`, and spills to disk beyond it. A merge needs at least `min_files` files.
         """
         self._storage = storage
         self._memory_limit = memory_limit
-        self._fewest = fewest
+        self._min_files = fewest
         self._rewriter = Rewriter(storage, "compact", clock, new_id, on_step)
 
     def compact(self, base: Manifest) -> Manifest | None:
         """Merge some files of decided days; return the new manifest, or None if there is nothing to merge.
 
-        `base` is the newest manifest, published. Raises what `Rewriter.rewrite` raises.
+        `base` is the newest manifest, and must be published. Raises like `PartitionRewriter.rewrite`.
         """
 
-        def change(files: Sequence[FileRef]) -> NewFiles | None:
-            groups = _some(groups_to_merge(files, decided_through(base), self._fewest))
+        def merge_groups(files: Sequence[FileRef]) -> NewFiles | None:
+            groups = _limit_to_one_round(groups_to_merge(files, decided_through(base), self._min_files))
             if not groups:
                 return None
-            stamp = self._rewriter.stage(base)
-            new = [_merged(self._storage, group, stamp, self._memory_limit) for group in groups]
+            origin = self._rewriter.stage(base)
+            new = [_merge_files(self._storage, group, origin, self._memory_limit) for group in groups]
             replaced = {file.name for group in groups for file in group}
             others = (file for file in files if file.name not in replaced)
-            return NewFiles(stamp, base.segments, base.residue, [*others, *new])
+            return NewFiles(origin, base.segments, base.residue, [*others, *new])
 
-        return self._rewriter.rewrite(base, change)
+        return self._rewriter.rewrite(base, merge_groups)
 
 
-def _some(groups: Sequence[Group]) -> list[Group]:
-    """Return the first groups, as many as one compaction takes, at least one."""
-    some: list[Group] = []
+def _limit_to_one_round(groups: Sequence[Group]) -> list[Group]:
+    """Return as many of the first groups as fit into one compaction, but at least one group."""
+    chosen: list[Group] = []
     size = files = 0
     for group in groups:
         size += sum(file.size for file in group)
         files += len(group)
-        if some and (size > _ROUND_BYTES or files > _ROUND_FILES):
+        if chosen and (size > _MAX_ROUND_BYTES or files > _MAX_ROUND_FILES):
             break
-        some.append(group)
-    return some
+        chosen.append(group)
+    return chosen
 
 
-def _merged(storage: Storage, files: Group, stamp: Stamp, memory_limit: str) -> FileRef:
+def _merge_files(storage: Storage, files: Group, origin: Stamp, memory_limit: str) -> FileRef:
     """Write the rows of these published files of one table and day to one staged file; return it.
 
     Each file is verified against its CRC-32 first. The new file is named after the newest checkpoint that wrote one of
-    them, and after the writer of `stamp`; its metadata covers their offsets. Raises `FileNotFoundError` for a missing
+    them, and after the writer of `origin`; its metadata covers their offsets. Raises `FileNotFoundError` for a missing
     file, `DamagedFile` for a changed one, and `StorageUnavailable` if memory or disk space runs out.
     """
     first = files[0]
     sources = parallel(storage.source, files)
-    own = stamp_in_place_of({file.name: source for file, source in zip(files, sources, strict=True)}, stamp)
+    merged_origin = stamp_in_place_of({file.name: source for file, source in zip(files, sources, strict=True)}, origin)
     directory = first.name.rpartition("/")[0]
-    staged = f"{stamp.staging}.{first.table}.{directory.rpartition('=')[2]}.{own.partition}.parquet"
+    staged = f"{origin.staging}.{first.table}.{directory.rpartition('=')[2]}.{merged_origin.partition}.parquet"
     expected = sum(file.rows for file in files)
     index = FileIndex()
 
     def indexed_rows() -> Iterator[pa.Table]:
-        for some in _sorted_rows(first.table, sources, memory_limit):
-            index.add(some)
-            yield some
+        for batch in _sorted_rows(first.table, sources, memory_limit):
+            index.add(batch)
+            yield batch
 
     with _resource_errors(memory_limit), storage.write(staged) as sink:
-        rows = write_pieces(sink, indexed_rows(), TABLES[first.table], own)
+        rows = write_pieces(sink, indexed_rows(), TABLES[first.table], merged_origin)
     if rows != expected:
         raise DamagedFile(f"{first.name} and the files with it have {rows} rows, not {expected}; {WAY_OUT}")
-    name = replacement_name(first.name, own.file, sum(edits_of(file.name) for file in files))
+    name = replacement_name(first.name, merged_origin.file, sum(edits_of(file.name) for file in files))
     return staged_file(first.table, name, sink.file(staged, rows), index)
 
 
@@ -214,7 +215,7 @@ def _resource_errors(memory_limit: str) -> Iterator[None]:
             f"a compaction does not fit into {memory_limit} of memory; raise EVIDENCE_MEMORY_LIMIT"
         ) from error
     except duckdb.IOException as error:
-        why = str(error).partition("\n")[0]
+        cause = str(error).partition("\n")[0]
         raise StorageUnavailable(
-            f"a compaction cannot read or spill: {why}; free space there, or name a larger disk in TMPDIR"
+            f"a compaction cannot read or spill: {cause}; free space there, or name a larger disk in TMPDIR"
         ) from error

@@ -1,7 +1,7 @@
 """A Delta log beside the files of each table, for engines that read Delta tables.
 
-The log is derived from the manifests and may be deleted at any time. Its checkpoints are Parquet files, so a pattern
-that is to find only rows names the `dt=…` directories.
+The log is derived from the manifests and may be deleted at any time. Delta's checkpoints are Parquet files too, so a
+glob for a table's rows must name the `dt=…` directories.
 """
 
 import json
@@ -21,12 +21,12 @@ from sinks.committing.manifest import FileRef
 from sinks.formats.tables import TABLES, edits_of
 from sinks.storage import Storage, one_line, open_storage
 
-_OPTIONS: Final = {
+_STORAGE_OPTIONS: Final = {
     "allow_http": "true",  # an endpoint with http:// is the user's choice
-    "aws_force_credential_load": "true",  # from where AWS's tools look, also for an endpoint of the user's
+    "aws_force_credential_load": "true",  # use AWS's credential chain, even with a custom endpoint
 }
-_TABLE: Final = {
-    "delta.checkpointInterval": "10",  # versions: to open a log takes two requests for each since the last checkpoint
+_TABLE_PROPERTIES: Final = {
+    "delta.checkpointInterval": "10",  # opening a log takes two requests per version since the last checkpoint
     "delta.logRetentionDuration": "interval 1 day",  # older versions name files that compactions have replaced
 }
 
@@ -48,36 +48,40 @@ def update_logs(lake: str, now: int) -> list[LogChange]:
     storage = open_storage(lake)
     read_lake(storage)
     try:
-        return [*_updates(lake, storage, now // 1_000)]
+        return [*_update_tables(lake, storage, now // 1_000)]
     except (DeltaError, OSError) as error:
         raise StorageUnavailable(f"cannot write the Delta log of {lake}: {one_line(error)}; run it again") from error
 
 
-def _updates(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
-    places = {table: f"{lake}/tables/{table}" for table in TABLES}
+def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
+    locations = {table: f"{lake}/tables/{table}" for table in TABLES}
     # Logs are read before the manifests, so that an update at the same time is never undone.
     logs = {
-        table: DeltaTable(place, storage_options=_OPTIONS)
-        for table, place in places.items()
-        if DeltaTable.is_deltatable(place, _OPTIONS)
+        table: DeltaTable(location, storage_options=_STORAGE_OPTIONS)
+        for table, location in locations.items()
+        if DeltaTable.is_deltatable(location, _STORAGE_OPTIONS)
     }
     manifests = newest_manifests(storage)
     files = [file for manifest in manifests for file in table_files(storage, manifest)]
-    for table, place in places.items():
-        named = {file.name.removeprefix(f"tables/{table}/"): file for file in files if file.table == table}
-        if named and table not in logs:
+    for table, location in locations.items():
+        files_by_path = {file.name.removeprefix(f"tables/{table}/"): file for file in files if file.table == table}
+        if files_by_path and table not in logs:
             logs[table] = DeltaTable.create(
-                place, _schema(table), partition_by=["dt"], storage_options=_OPTIONS, configuration=_TABLE
+                location,
+                _schema(table),
+                partition_by=["dt"],
+                storage_options=_STORAGE_OPTIONS,
+                configuration=_TABLE_PROPERTIES,
             )
         if table in logs:
-            yield _update(table, logs[table], named, now)
+            yield _update(table, logs[table], files_by_path, now)
 
 
 def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int) -> LogChange:
     """Make the log of a table name these files."""
     schema = _schema(table)
     has_new_schema = log.schema() != schema  # after an upgrade; then the log names all files again
-    listed = {} if has_new_schema else _listed(log)
+    listed = {} if has_new_schema else _row_counts(log)
     added = files.keys() - listed.keys()
     removed = listed.keys() - files.keys()
 
@@ -85,9 +89,9 @@ def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int)
         actions: list[AddAction | RemoveAction] = []
         for name in sorted(names & added):
             statistics = json.dumps({"numRecords": files[name].rows})
-            actions.append(AddAction(name, files[name].size, _day(name), now, changes_data, statistics))
+            actions.append(AddAction(name, files[name].size, _partition_values(name), now, changes_data, statistics))
         actions += [
-            RemoveAction(name, changes_data, now, size=0, partition_values=_day(name))
+            RemoveAction(name, changes_data, now, size=0, partition_values=_partition_values(name))
             for name in sorted(names & removed)
         ]
         if actions:
@@ -97,9 +101,11 @@ def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int)
 
     # Streaming readers skip or refuse whole commits, so each kind of change has its own.
     replacements = _replacements(removed, added)
-    merged = _merged(removed, replacements, {**listed, **{name: file.rows for name, file in files.items()}})
-    rewritten_places = {_place(name) for name in added - merged} & {_place(name) for name in removed - merged}
-    rewritten = {name for name in (removed | replacements) - merged if _place(name) in rewritten_places}
+    merged = _compacted_files(removed, replacements, {**listed, **{name: file.rows for name, file in files.items()}})
+    rewritten_groups = {_day_and_partition(name) for name in added - merged} & {
+        _day_and_partition(name) for name in removed - merged
+    }
+    rewritten = {name for name in (removed | replacements) - merged if _day_and_partition(name) in rewritten_groups}
     commit(merged, changes_data=False)
     commit(removed - merged - rewritten, changes_data=True)
     commit(rewritten, changes_data=True)
@@ -107,36 +113,36 @@ def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int)
     return LogChange(table, len(added), len(removed))
 
 
-def _listed(log: DeltaTable) -> dict[str, int]:
+def _row_counts(log: DeltaTable) -> dict[str, int]:
     """Return the files that the log names, each with its number of rows."""
     actions = pa.table(log.get_add_actions())
     return dict(zip(actions["path"].to_pylist(), actions["num_records"].to_pylist(), strict=True))
 
 
 def _replacements(removed: set[str], added: set[str]) -> set[str]:
-    """Return the added files that may have rows of removed ones.
+    """Return the added files that may have rows of removed files.
 
-    A replacement has the checkpoint of its newest source in its name. If the log never had that source, the file cannot
-    be told from new ones of its day and partition.
+    A replacement has the checkpoint of its newest source in its name. If the log never had that source, the replacement
+    cannot be distinguished from new files of its day and partition.
     """
     replaced_checkpoints = {_checkpoint(name) for name in removed}
     known = {name for name in added if _checkpoint(name) in replaced_checkpoints}
-    unclear_places = {_place(name) for name in removed} - {_place(name) for name in known}
-    return known | {name for name in added if _place(name) in unclear_places}
+    ambiguous_groups = {_day_and_partition(name) for name in removed} - {_day_and_partition(name) for name in known}
+    return known | {name for name in added if _day_and_partition(name) in ambiguous_groups}
 
 
-def _merged(removed: set[str], replacements: set[str], rows: Mapping[str, int]) -> set[str]:
+def _compacted_files(removed: set[str], replacements: set[str], rows: Mapping[str, int]) -> set[str]:
     """Return the files of those days and partitions whose replacements have exactly the rows of the removed files."""
     replaced_checkpoints = {_checkpoint(name) for name in removed}
-    changed = {_place(name) for name in replacements if _checkpoint(name) not in replaced_checkpoints}
+    changed = {_day_and_partition(name) for name in replacements if _checkpoint(name) not in replaced_checkpoints}
     for measure in (rows.__getitem__, edits_of):
         balance = Counter[str]()
         for name in removed:
-            balance[_place(name)] += measure(name)
+            balance[_day_and_partition(name)] += measure(name)
         for name in replacements:
-            balance[_place(name)] -= measure(name)
-        changed |= {place for place, difference in balance.items() if difference}
-    return {name for name in removed | replacements if _place(name) not in changed}
+            balance[_day_and_partition(name)] -= measure(name)
+        changed |= {group for group, difference in balance.items() if difference}
+    return {name for name in removed | replacements if _day_and_partition(name) not in changed}
 
 
 def _checkpoint(name: str) -> str:
@@ -144,7 +150,7 @@ def _checkpoint(name: str) -> str:
     return name.rpartition("-")[0]
 
 
-def _place(name: str) -> str:
+def _day_and_partition(name: str) -> str:
     return _checkpoint(name).rpartition("-")[0]
 
 
@@ -152,6 +158,6 @@ def _schema(table: str) -> Schema:
     return Schema.from_arrow(pa.schema([*TABLES[table], pa.field("dt", pa.date32(), nullable=False)]))
 
 
-def _day(name: str) -> dict[str, str | None]:
+def _partition_values(name: str) -> dict[str, str | None]:
     """Return the partition of a file `dt=2026-06-07/….parquet`."""
     return {"dt": name.removeprefix("dt=").partition("/")[0]}

@@ -36,22 +36,22 @@ from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter
 from sinks.storage import Sink, Storage, StoredFile, parallel
 from sinks.storage.file_cache import FileCache
 
-_TRIES: Final = 100  # to commit before a busy worker does; each takes about a second
+_MAX_ATTEMPTS: Final = 100  # to commit before a busy worker does; each takes about a second
 _PIECE_BYTES: Final = 1 << 20
-_COUNTED: Final = frozenset({*POSITION, "unit_id", "reason", "event_time", "last_exposure_at"})
+_COUNTED_COLUMNS: Final = frozenset({*POSITION, "unit_id", "reason", "event_time", "last_exposure_at"})
 
 
 @dataclass(slots=True)
 class RowsOfUnits:
-    """What a partition has of the units."""
+    """The rows and mentions of the forgotten units in a partition."""
 
     units: dict[str, int] = field(default_factory=dict)
-    """Those that have rows, each with its latest event time."""
+    """The latest event time of each unit that has rows."""
     files: set[str] = field(default_factory=set)
     """The names of all files that have to change."""
     removal: Removed = field(default_factory=Removed)
     renamed: Counter[str] = field(default_factory=Counter)
-    """The number of rows that stay without their unit, by fate."""
+    """The number of rows that stay under a pseudonym, by fate."""
     erased: Counter[Mention] = field(default_factory=Counter)
     """The number of other units' rows in which a pseudonym replaces an ID."""
     remaining: set[Mention] = field(default_factory=set)
@@ -73,16 +73,16 @@ class RowsOfUnits:
 
 @dataclass(slots=True)
 class _FileHits:
-    """What one file has of the units."""
+    """The rows and mentions of the forgotten units in one file."""
 
     rows: list[pa.Table] = field(default_factory=list)
-    """Their own rows, with the columns `_COUNTED`."""
+    """The units' own rows, reduced to `_COUNTED_COLUMNS`."""
     mentions: RowsOfUnits = field(default_factory=RowsOfUnits)
 
 
 @dataclass
 class Forgetter:
-    """Removes the same units from any partition. It remembers which files have none, so repeating a call is quick."""
+    """Removes the same units from any partition. It caches each file's search result, so repeating a call is quick."""
 
     storage: Storage
     units: Collection[str]
@@ -100,7 +100,7 @@ class Forgetter:
     on_found: Callable[[RowsOfUnits], None] = lambda _: None
     """Called before a partition is changed."""
     on_step: Callable[[str], None] = lambda _: None
-    """Called with each of `steps("forget")` as it begins."""
+    """Called with each of `rewrite_steps("forget")` as it begins."""
 
     def __post_init__(self) -> None:
         """Start without knowledge of any file."""
@@ -111,16 +111,16 @@ class Forgetter:
         self._scratch = FileCache(most_bytes=2**62)
 
     def find(self, manifest: Manifest) -> RowsOfUnits:
-        """Return what a partition has of the units. Raises FileNotFoundError if workers have replaced a file."""
+        """Search a partition for the units. Raises FileNotFoundError if workers have replaced a file."""
         tables = [file for file in table_files(self.storage, manifest) if self.units or file.table == "unjoined"]
         files = [*tables, *manifest.segments, *manifest.residue]
-        found = RowsOfUnits()
+        matches = RowsOfUnits()
         for file, hits in zip(files, parallel(partial(self._search, manifest), files), strict=True):
-            found.add(hits.mentions)
+            matches.add(hits.mentions)
             if hits.rows or hits.mentions.erased:
-                found.files.add(file.name)
+                matches.files.add(file.name)
             for rows in hits.rows:
-                _note_latest_times(rows, found.units)
+                _note_latest_times(rows, matches.units)
 
         decided = Removed()
         for table_file in tables:
@@ -128,21 +128,21 @@ class Forgetter:
                 decided.add(rows, table_file.table)
         decided_offsets = decided.offsets()
         if self.rename:
-            found.renamed = decided.rows
+            matches.renamed = decided.rows
         else:
-            found.removal = decided
+            matches.removal = decided
 
-        for segment in manifest.segments:  # they also have events that were decided since
+        for segment in manifest.segments:  # a segment may still contain decided events, which must not count twice
             for rows in self._hits[segment.name].rows:
-                found.removal.add(rows.filter(pa.array(~are_among(rows, decided_offsets))))
-        return found
+                matches.removal.add(rows.filter(pa.array(~are_among(rows, decided_offsets))))
+        return matches
 
     def forget(self, partition: int) -> RowsOfUnits:
-        """Remove the units from a partition; return what it had of them.
+        """Remove the units from a partition, and return what was found.
 
         After an error, call it again with a new instance. Raises LakeError if the partition cannot be changed now.
         """
-        for _ in range(_TRIES - 1):
+        for _ in range(_MAX_ATTEMPTS - 1):
             with suppress(Fenced):
                 return self._attempt(partition)
         return self._attempt(partition)
@@ -159,13 +159,13 @@ class Forgetter:
             raise LakeError("a change of topics has not finished; run evidence topics adopt, then this again")
 
         with fencing(self.storage, base):
-            found = self.find(base)
-        if found.files:
-            self.on_found(found)
-            self._rewriter.rewrite(base, partial(self._write_files, base, found))
+            matches = self.find(base)
+        if matches.files:
+            self.on_found(matches)
+            self._rewriter.rewrite(base, partial(self._write_files, base, matches))
         elif self.mentions:  # retired segments have keys and raw records, which the tables lack
             self.storage.delete(*(file.name for file in base.retired if file.name.startswith("segments/")))
-        return found
+        return matches
 
     # Searching
 
@@ -175,20 +175,20 @@ class Forgetter:
             for rows in self._read(manifest, file):
                 is_chosen = self._are_chosen(rows)
                 if is_chosen.any():
-                    columns = [name for name in rows.column_names if name in _COUNTED]
+                    columns = [name for name in rows.column_names if name in _COUNTED_COLUMNS]
                     hits.rows.append(rows.select(columns).filter(pa.array(is_chosen)))
                 self._note_mentions(rows, is_chosen, hits.mentions)
             self._hits[file.name] = hits
         return self._hits[file.name]
 
-    def _note_mentions(self, rows: pa.Table, is_chosen: Booleans, found: RowsOfUnits) -> None:
+    def _note_mentions(self, rows: pa.Table, is_chosen: Booleans, matches: RowsOfUnits) -> None:
         if self.mentions is None:
             return
         for row in rows.filter(pa.array(self.mentions.candidates(rows) & ~is_chosen)).to_pylist():
             if before := self.mentions.in_row(row):
                 after = self.mentions.in_row(self.mentions.erase_row(row))
-                found.erased.update(before - after)
-                found.remaining |= after
+                matches.erased.update(before - after)
+                matches.remaining |= after
 
     def _read(self, manifest: Manifest, file: StoredFile) -> Iterator[pa.Table]:
         if isinstance(file, FileRef):
@@ -207,51 +207,51 @@ class Forgetter:
 
     # Rewriting
 
-    def _write_files(self, base: Manifest, found: RowsOfUnits, files: Sequence[FileRef]) -> NewFiles:
-        stamp = self._rewriter.stage(base)
-        replacements = [self._write_replacement(base, file, stamp) for file in files if file.name in found.files]
+    def _write_files(self, base: Manifest, matches: RowsOfUnits, files: Sequence[FileRef]) -> NewFiles:
+        origin = self._rewriter.stage(base)
+        replacements = [self._write_replacement(base, file, origin) for file in files if file.name in matches.files]
 
         def clean_events(rows: pa.Table) -> pa.Table:
             return self._drop_chosen(with_positions(rows, base.generation, base.partition)).select(SEGMENT.names)
 
-        def is_concerned(file: StoredFile) -> bool:
-            return file.name in found.files
+        def needs_rewrite(file: StoredFile) -> bool:
+            return file.name in matches.files
 
-        segments = write_again(self.storage, base.segments, stamp, is_concerned, clean_events)
-        residue = write_again(self.storage, base.residue, stamp, is_concerned, self._drop_chosen)
-        tables = [file for file in files if not is_concerned(file)]
-        tables += [self._upload(file, stamp) for file in replacements if file.rows]
-        return NewFiles(stamp, segments, residue, tables, {self.rule: found.removal})
+        segments = write_again(self.storage, base.segments, origin, needs_rewrite, clean_events)
+        residue = write_again(self.storage, base.residue, origin, needs_rewrite, self._drop_chosen)
+        tables = [file for file in files if not needs_rewrite(file)]
+        tables += [self._upload(file, origin) for file in replacements if file.rows]
+        return NewFiles(origin, segments, residue, tables, {self.rule: matches.removal})
 
-    def _write_replacement(self, base: Manifest, file: FileRef, stamp: Stamp) -> FileRef:
-        """Write what stays of a table file to the scratch, and return the new file; it may have no rows."""
+    def _write_replacement(self, base: Manifest, file: FileRef, origin: Stamp) -> FileRef:
+        """Write the remaining rows of a table file to a temporary file, and return it; it may have no rows."""
         if file.name in self._replacements:
             return self._replacements[file.name]
 
         path = self.storage.source(file)
         schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
-        own_stamp = stamp_in_place_of({file.name: path}, stamp)
+        new_origin = stamp_in_place_of({file.name: path}, origin)
         part = len(self._replacements)
 
-        def kept(rows: pa.Table) -> pa.Table:
+        def remaining_rows(rows: pa.Table) -> pa.Table:
             rest = self._rename_chosen(rows, self.rename) if self.rename else self._drop_chosen(rows)
             return rest.select(schema.names).cast(schema)
 
         with self._scratch.adding(f"{part}.parquet") as copy:
             sink = Sink(copy.write)
-            count = write_pieces(sink, map(kept, self._read(base, file)), schema, own_stamp)
+            count = write_pieces(sink, map(remaining_rows, self._read(base, file)), schema, new_origin)
 
-        name = replacement_name(file.name, f"{own_stamp.file}.{part}", edits_of(file.name) + 1)
+        name = replacement_name(file.name, f"{new_origin.file}.{part}", edits_of(file.name) + 1)
         replacement = file.model_copy(update={**dict(sink.file(name, count)), "staged": f"{part}.parquet"})
         self._replacements[file.name] = replacement
         return replacement
 
-    def _upload(self, file: FileRef, stamp: Stamp) -> FileRef:
-        """Copy a new table file from the scratch to the lake."""
+    def _upload(self, file: FileRef, origin: Stamp) -> FileRef:
+        """Copy a new table file from the temporary directory to the lake."""
         path = self._scratch.path(str(file.staged))
         if path is None:
             raise StorageUnavailable("a temporary file was deleted while the command ran; run it again")
-        staged = f"{stamp.staging}.{file.staged}"
+        staged = f"{origin.staging}.{file.staged}"
         with path.open("rb") as copy, self.storage.write(staged) as sink:
             copyfileobj(copy, sink, _PIECE_BYTES)
         return file.model_copy(update={"staged": staged})
@@ -286,10 +286,10 @@ def _edit_rows(rows: pa.Table, chosen: Booleans, edit: Callable[[dict[str, Any]]
 
 
 def _rename_row(units: Collection[str], rename: Callable[[str], str], row: dict[str, Any]) -> dict[str, Any]:
-    """Return a row under another unit ID, without what else leads to the unit."""
+    """Return a row with a pseudonym as its unit ID, and without other values that could identify the unit."""
     if row.get("attributes") is not None:
         row["attributes"] = [(name, rename(value) if value in units else value) for name, value in row["attributes"]]
-    # Duplicates are found by these two, so equal values stay equal.
+    # Deduplication compares event IDs and checksums, so equal values must stay equal.
     if row.get("event_id") is not None:
         row["event_id"] = rename(row["event_id"])
     if row.get("checksum") is not None:

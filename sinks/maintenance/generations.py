@@ -71,10 +71,10 @@ class NextGeneration:
 
 
 @dataclass(slots=True)
-class _Carried:
+class _CarriedFiles:
     """The files written for one partition of the next generation."""
 
-    stamp: Stamp
+    origin: Stamp
     segments: list[SegmentRef] = field(default_factory=list)
     residue: list[ResidueRef] = field(default_factory=list)
 
@@ -99,15 +99,15 @@ class GenerationChange:
         """
         self.on_step("seal")
         count = max(partitions, _partition_count(current), lineages(self.storage)[-1].partition + 1)
-        # Those in use come first: they are where readers look for an unfinished change.
+        # Partitions in use are sealed first, because readers check them for an unfinished change.
         numbers = dict.fromkeys([*(manifest.partition for manifest in current), *range(count)])
         sealed = {number: self._seal_partition(number, current[0]) for number in numbers}
         return [sealed[number] for number in range(count)]
 
-    def start(self, sealed: Sequence[Manifest], following: NextGeneration) -> None:
+    def start(self, sealed: Sequence[Manifest], next_generation: NextGeneration) -> None:
         """Start the generation after the sealed one. Raises Fenced if another attempt was first."""
         self.on_step("carry")
-        carried = [_Carried(self._stamp(manifest)) for manifest in sealed[: len(following.topics)]]
+        carried = [_CarriedFiles(self._origin(manifest)) for manifest in sealed[: len(next_generation.topics)]]
         slowest = self._merge_horizons(sealed[: _partition_count(sealed)], sealed)
         for manifest in sealed:
             with fencing(self.storage, manifest):
@@ -118,14 +118,14 @@ class GenerationChange:
             with fencing(self.storage, last):
                 first = self._empty_successor(last)
                 if last.partition < len(carried):
-                    first = self._first_manifest(first, sealed, following, carried[last.partition])
+                    first = self._first_manifest(first, sealed, next_generation, carried[last.partition])
                 self.storage.create_once(staged_manifest(first.partition, first.seq, self.writer), first.to_bytes())
 
         self.on_step("switch")
         generation = sealed[0].generation + 1
         switch = {"generation": generation, "writer": self.writer, "started_at": self.clock()}
         if not self.storage.create_once(generation_file(generation), json.dumps(switch).encode()):
-            raise _overtaken(generation)
+            raise _overtaken_error(generation)
 
         self.on_step("install")
         for manifest in sealed:
@@ -133,9 +133,9 @@ class GenerationChange:
 
     def _seal_partition(self, partition: int, peer: Manifest) -> Manifest:
         while True:
-            base = recover(self.storage, partition) or _empty(peer, partition=partition, seq=0)
+            base = recover(self.storage, partition) or _empty_manifest(peer, partition=partition, seq=0)
             if base.generation > peer.generation:
-                raise _overtaken(base.generation)
+                raise _overtaken_error(base.generation)
             if base.sealed:
                 return base
             sealed = base.successor(self.writer, self.clock(), retire=(), sealed=True)
@@ -143,33 +143,37 @@ class GenerationChange:
                 Committer(self.storage, lambda _: None).commit(sealed)
                 return sealed
 
-    def _stamp(self, last: Manifest) -> Stamp:
+    def _origin(self, last: Manifest) -> Stamp:
         return Stamp(last.lake_id, last.partition, last.seq + 1, self.writer, last.pipeline_version, {})
 
-    def _carry_events(self, manifest: Manifest, carried: Sequence[_Carried]) -> None:
-        """Distribute the open events of an old partition. Those that no close has seen stay in separate segments."""
+    def _carry_events(self, manifest: Manifest, carried: Sequence[_CarriedFiles]) -> None:
+        """Distribute the open events of an old partition. Events that no close has seen stay in separate segments."""
         decided = decided_offsets(self.storage, manifest)
         for is_new in (False, True):
             segments = [segment for segment in manifest.segments if manifest.is_new(segment) == is_new]
-            for target, events in _by_unit(undecided_events(self.storage, manifest, segments, decided), carried):
+            for target, events in _split_by_partition(
+                undecided_events(self.storage, manifest, segments, decided), carried
+            ):
                 origin = {"origin_generation": events["generation"], "origin_partition": events["partition"]}
                 rows = table_of(events, origin, SEGMENT)
-                if segment := write_segment(self.storage, [rows], target.stamp, len(target.segments)):
+                if segment := write_segment(self.storage, [rows], target.origin, len(target.segments)):
                     target.segments.append(segment.model_copy(update={"awaits_close": is_new}))
 
-    def _carry_windows(self, manifest: Manifest, horizons: Mapping[str, Horizon], carried: Sequence[_Carried]) -> None:
+    def _carry_windows(
+        self, manifest: Manifest, horizons: Mapping[str, Horizon], carried: Sequence[_CarriedFiles]
+    ) -> None:
         """Distribute closed windows, so that none reopens.
 
         They come from the facts: a new partition may be behind an old one, and need more than its residue has.
         """
-        for target, windows in _by_unit(closed_windows(self.storage, manifest, horizons), carried):
-            if residue := write_residue(self.storage, [windows], target.stamp, len(target.residue)):
+        for target, windows in _split_by_partition(closed_windows(self.storage, manifest, horizons), carried):
+            if residue := write_residue(self.storage, [windows], target.origin, len(target.residue)):
                 target.residue.append(residue)
 
     def _empty_successor(self, last: Manifest) -> Manifest:
         """Return the next manifest of a partition that is not in use. Its old files are deleted at once."""
         old_files = {*last.live(), *(file.name for file in last.archives), *(file.name for file in last.retired)}
-        return _empty(
+        return _empty_manifest(
             last,
             seq=last.seq + 1,
             generation=last.generation + 1,
@@ -180,19 +184,20 @@ class GenerationChange:
         )
 
     def _first_manifest(
-        self, empty: Manifest, sealed: Sequence[Manifest], following: NextGeneration, carried: _Carried
+        self, empty: Manifest, sealed: Sequence[Manifest], next_generation: NextGeneration, carried: _CarriedFiles
     ) -> Manifest:
         """Return the first manifest of a partition that is in use."""
         partition = empty.partition
-        count = len(following.topics)
-        manifest = self._inherit_history(empty, sealed[partition::count], carried.stamp)
+        count = len(next_generation.topics)
+        manifest = self._inherit_history(empty, sealed[partition::count], carried.origin)
 
         # A unit's partition is its hash modulo the count, so only these old partitions can have units of the new one.
         old_count = _partition_count(sealed)
         step = gcd(old_count, count)
         sources = sealed[partition % step : old_count : step]
         horizons = self._merge_horizons(sources, sealed)
-        closed_through = min(source.closed_through or 0 for source in sources) or None
+        closed_times = [source.closed_through or 0 for source in sources]
+        closed_through = min(closed_times) or None
 
         decided = sum(number for fate, number in manifest.totals.items() if fate != "facts")
         inherited = Inheritance(
@@ -201,30 +206,35 @@ class GenerationChange:
             closed_through=closed_through,
             horizons=horizons,
         )
+
+        awaits_backlog = next_generation.backlog > 0 or any(old.awaits_backlog for old in sealed)
+        watermarks = [source.watermark for source in sources if source.watermark]
+        new_gaps = [gap for gap in next_generation.gaps if gap.partition % count == partition]
+        contracts = {
+            version: ContractUse(flag_key=use.flag_key, offsets={})
+            for old in sealed
+            for version, use in old.contracts.items()
+        }
         changes = {
-            "topics": dict(following.topics[partition]),
-            "awaits_backlog": following.backlog > 0 or any(old.awaits_backlog for old in sealed),
+            "topics": dict(next_generation.topics[partition]),
+            "awaits_backlog": awaits_backlog,
             "inherited": inherited,
             "segments": tuple(carried.segments),
             "residue": tuple(carried.residue),
             "horizons": horizons,
             "closed_through": closed_through,
-            "watermark": min((source.watermark for source in sources if source.watermark), default=None),
+            "watermark": min(watermarks, default=None),
             "strict_through": max(source.strict_through for source in sources),
             "expired_before": max(old.expired_before for old in sealed),
-            "gaps": (*manifest.gaps, *(gap for gap in following.gaps if gap.partition % count == partition)),
-            "contracts": {
-                version: ContractUse(flag_key=use.flag_key, offsets={})
-                for old in sealed
-                for version, use in old.contracts.items()
-            },
+            "gaps": (*manifest.gaps, *new_gaps),
+            "contracts": contracts,
         }
         manifest = manifest.model_copy(update=changes)
-        mirrored = {log: skipped for log, skipped in following.mirrored.items() if log.partition == partition}
-        manifest = add_ranges(self.storage, manifest, "mirrored", mirrored, carried.stamp)
-        return archived(self.storage, manifest, carried.stamp)
+        mirrored = {log: skipped for log, skipped in next_generation.mirrored.items() if log.partition == partition}
+        manifest = add_ranges(self.storage, manifest, "mirrored", mirrored, carried.origin)
+        return archived(self.storage, manifest, carried.origin)
 
-    def _inherit_history(self, manifest: Manifest, predecessors: Sequence[Manifest], stamp: Stamp) -> Manifest:
+    def _inherit_history(self, manifest: Manifest, predecessors: Sequence[Manifest], origin: Stamp) -> Manifest:
         """Return the manifest with the table files of its predecessors, and with their account of offsets."""
         totals = Counter[str]()
         lists = defaultdict[str, tuple[object, ...]](tuple)
@@ -237,9 +247,9 @@ class GenerationChange:
             lists["deleted_names"] += old.deleted_names
         manifest = manifest.model_copy(update={**lists, "totals": dict(totals)})
 
-        for holds in WITHOUT_ROWS:
-            rows = pa.concat_tables(ranges(self.storage, old, holds) for old in predecessors)
-            manifest = add_ranges(self.storage, manifest, holds, ranges_by_log(rows), stamp)
+        for list_name in WITHOUT_ROWS:
+            rows = pa.concat_tables(ranges(self.storage, old, list_name) for old in predecessors)
+            manifest = add_ranges(self.storage, manifest, list_name, ranges_by_log(rows), origin)
         return manifest
 
     def _merge_horizons(self, sources: Sequence[Manifest], sealed: Sequence[Manifest]) -> dict[str, Horizon]:
@@ -266,7 +276,9 @@ class GenerationChange:
         return max((manifest.closed_through or 0) - self.allowed_lateness - window - ALLOWED_EARLINESS, 0)
 
 
-def _by_unit(pieces: Iterable[pa.Table], targets: Sequence[_Carried]) -> Iterator[tuple[_Carried, pa.Table]]:
+def _split_by_partition(
+    pieces: Iterable[pa.Table], targets: Sequence[_CarriedFiles]
+) -> Iterator[tuple[_CarriedFiles, pa.Table]]:
     """Split rows by the new partition of their unit, a chunk at a time."""
     for rows in gathered(pieces, _CHUNK_ROWS, _CHUNK_BYTES):
         partitions = partition_of_hashes(rows["unit_hash"].to_numpy(), len(targets))
@@ -278,11 +290,11 @@ def _partition_count(manifests: Iterable[Manifest]) -> int:
     return max(topic.partitions for manifest in manifests for topic in manifest.topics.values())
 
 
-def _empty(peer: Manifest, **fields: object) -> Manifest:
+def _empty_manifest(peer: Manifest, **fields: object) -> Manifest:
     """Return a manifest without topics and files; required fields default to those of `peer`."""
     shared = {"lake_id", "partition", "generation", "pipeline_version", "group", "writer", "committed_at"}
     return Manifest.model_validate({**peer.model_dump(include=shared), "topics": {}, **fields})
 
 
-def _overtaken(generation: int) -> Fenced:
+def _overtaken_error(generation: int) -> Fenced:
     return Fenced(f"another command has started generation {generation} meanwhile; run this again to check the result")

@@ -1,7 +1,7 @@
 """Records losses, so that a partition can continue: records that expired unread, and missing or damaged segments.
 
-Each is one commit, which adds gaps to the manifest and gives the offsets the fate `lost`. Lost residue costs nothing:
-it is rebuilt from the facts.
+A loss is recorded in one commit, which adds gaps to the manifest and gives the offsets the fate `lost`. Lost residue
+leaves no gap, because it is rebuilt from the facts.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -57,8 +57,8 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
 
     residue = base.residue
     if any(file in unreadable for file in residue):
-        stamp = Stamp(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
-        rebuilt = write_residue(storage, _own_windows(storage, base, others), stamp)
+        origin = Stamp(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
+        rebuilt = write_residue(storage, _windows_of_partition(storage, base, others), origin)
         residue = (rebuilt,) if rebuilt else ()
 
     gaps = []
@@ -70,7 +70,7 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
             reason="lost_segment",
             first_offset=offsets[0][0],
             next_offset=offsets[-1][1],
-            records=sum(following - first for first, following in offsets),
+            records=sum(end - first for first, end in offsets),
             since=min(segment.min_event_time for segment in dropped),
             until=max(segment.max_event_time for segment in dropped),
             recorded_at=now,
@@ -84,7 +84,7 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
     return gaps
 
 
-def _own_windows(storage: Storage, base: Manifest, others: Sequence[Manifest]) -> Iterator[pa.Table]:
+def _windows_of_partition(storage: Storage, base: Manifest, others: Sequence[Manifest]) -> Iterator[pa.Table]:
     """Yield the closed windows of a partition's units; facts of earlier generations may be in any partition."""
     count = base.topics["exposure"].partitions
     for manifest in (base, *others):
@@ -112,8 +112,8 @@ def _lost_offsets(
     is_lost = {span.log: np.ones(span.next_offset - span.first_offset, np.bool_) for span in spans}
     for manifest in searched:
         for log, accounted in _accounted_ranges(storage, manifest):
-            for first, following in accounted if log in starts else ():
-                is_lost[log][max(first - starts[log], 0) : max(following - starts[log], 0)] = False
+            for first, end in accounted if log in starts else ():
+                is_lost[log][max(first - starts[log], 0) : max(end - starts[log], 0)] = False
 
     lost = {span: as_ranges(np.flatnonzero(is_lost[span.log]) + span.first_offset) for span in spans}
     return {span: offsets for span, offsets in lost.items() if offsets}
@@ -121,8 +121,8 @@ def _lost_offsets(
 
 def _accounted_ranges(storage: Storage, manifest: Manifest) -> Iterator[tuple[Log, Sequence[Range]]]:
     """Yield the offsets that have a fate in a partition, or are in one of its readable segments."""
-    for holds in WITHOUT_ROWS:
-        yield from ranges_by_log(ranges(storage, manifest, holds)).items()
+    for list_name in WITHOUT_ROWS:
+        yield from ranges_by_log(ranges(storage, manifest, list_name)).items()
 
     unreadable = unreadable_files(storage, manifest)
     readable = [segment for segment in manifest.segments if segment not in unreadable]
@@ -143,8 +143,8 @@ def _add_losses(
         return manifest
     totals = {**manifest.totals, "lost": manifest.totals.get("lost", 0) + sum(gap.records or 0 for gap in gaps)}
     manifest = manifest.model_copy(update={"gaps": (*manifest.gaps, *gaps), "totals": totals})
-    stamp = Stamp(manifest.lake_id, manifest.partition, manifest.seq, manifest.writer, manifest.pipeline_version, {})
-    return add_ranges(storage, manifest, "lost", lost, stamp)
+    origin = Stamp(manifest.lake_id, manifest.partition, manifest.seq, manifest.writer, manifest.pipeline_version, {})
+    return add_ranges(storage, manifest, "lost", lost, origin)
 
 
 def _recount_open_events(storage: Storage, manifest: Manifest) -> Manifest:

@@ -1,7 +1,7 @@
 """Finds and replaces IDs where they are not the unit of a row: in attributes, keys, headers, event IDs and raw records.
 
-An ID is mentioned where it stands between characters that are no letters or digits: plain, percent-encoded or with JSON
-escapes. Short IDs, such as `42` or `pro`, would match unrelated values, so only whole values are compared with them.
+A mention is an ID with no letter or digit directly before or after it: plain, percent-encoded or with JSON escapes.
+Short IDs, such as `42` or `pro`, would match unrelated values, so only whole values are compared with them.
 """
 
 import json
@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from sinks.formats.arrays import Booleans, entries
 
 SHORTEST: Final = 5
-"""Characters of an ID that is searched inside of texts."""
+"""IDs with at least this many characters are also searched for inside longer texts."""
 
 _WORD: Final = re.compile(r"[0-9A-Za-z\x80-\U0010ffff]+")
 _WORDS_ONLY: Final = bytes(byte if _WORD.match(chr(byte)) else ord(" ") for byte in range(256))
@@ -27,8 +27,8 @@ _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"|-?\d[\d.eE+-]*')
 _NUMBER: Final = re.compile(r"[+-]?0*(?P<digits>[1-9][0-9]*(\.[0-9]+)?)")  # chat, phone and thread IDs too
 _BETWEEN_WORDS: Final = r"(?<![^\W_])(?<!\d\.){}(?![^\W_])"
 _STANDING_ALONE: Final = r"(?<![\w.@+-]){}(?![\w@+-]|\.\w)"  # ann@example.com is not in jo.ann@example.com
-_MOST_WORDS: Final = 8  # of an ID that is looked for inside of a longer text by its hash
-_FEW: Final = 16  # words for which a plain search of the bytes is quicker than splitting them
+_MAX_ID_WORDS: Final = 8  # `possible_ids` does not find an ID of more words inside a longer text
+_MAX_WORDS_FOR_BYTE_SEARCH: Final = 16  # up to here, searching the raw bytes is quicker than splitting them into words
 
 _NOT_FROM_RECORDS: Final = frozenset({"kind", "topic", "reason", "stage", "contract_version", "flags", "state"})
 
@@ -43,7 +43,7 @@ class Mention(NamedTuple):
 
 
 class Mentions:
-    """Searches rows for some IDs."""
+    """Finds a set of IDs in rows and texts, and replaces them with pseudonyms."""
 
     def __init__(self, ids: Collection[str], pseudonym: Callable[[str], str], metric_fields: Collection[str]) -> None:
         """Index the IDs. A number in one of the `metric_fields` is a measurement, even if it equals an ID."""
@@ -51,11 +51,11 @@ class Mentions:
         self._pseudonym = pseudonym
         self._metric_fields = {*metric_fields, "value"}
         long_ids = [identifier for identifier in ids if len(identifier) >= SHORTEST]
-        self._numbers = {float(each): each for each in long_ids if _is_long_number(each)}
+        self._numbers = {float(long_id): long_id for long_id in long_ids if _is_long_number(long_id)}
 
         # Each spelling is looked up by its rarest word, so the time does not grow with the number of IDs.
-        spellings = {spelling: each for each in long_ids for spelling in (each, quote(each, safe=""))}
-        frequency = Counter(word for each in long_ids for word in _WORD.findall(each))
+        spellings = {spelling: long_id for long_id in long_ids for spelling in (long_id, quote(long_id, safe=""))}
+        frequency = Counter(word for long_id in long_ids for word in _WORD.findall(long_id))
         self._by_word = defaultdict[str, dict[str, str]](dict)
         for spelling, identifier in spellings.items():
             words = _WORD.findall(spelling)
@@ -76,15 +76,15 @@ class Mentions:
         return may_mention
 
     def in_row(self, row: dict[str, Any]) -> set[Mention]:
-        """Return the mentions in a row; only those in its unit ID if there are any, since all its texts repeat that."""
+        """Return the mentions in a row. If its unit ID has any, return only those, since other columns repeat them."""
         unit = row.get("unit_id") or ""
         if in_unit := self.in_text(unit):
             return {Mention(identifier, "unit_id", unit) for identifier in in_unit}
 
         mentions = set()
         for name, value in row.get("attributes") or ():
-            found = self.in_text(name) | self.in_text(value) | (self._ids & {value})
-            mentions |= {Mention(identifier, "attributes", name) for identifier in found}
+            identifiers = self.in_text(name) | self.in_text(value) | (self._ids & {value})
+            mentions |= {Mention(identifier, "attributes", name) for identifier in identifiers}
         for name, number in row.get("values") or ():
             if self._is_id(name, number):
                 mentions.add(Mention(self._numbers[number], "values"))
@@ -99,7 +99,11 @@ class Mentions:
         if "\\" in text:
             text += " " + _JSON_TOKEN.sub(lambda token: _unescape(token[0]), text)
         spellings = self._spellings(text).items()
-        return {each for spelling, each in spellings if re.search(_BETWEEN_WORDS.format(re.escape(spelling)), text)}
+        return {
+            identifier
+            for spelling, identifier in spellings
+            if re.search(_BETWEEN_WORDS.format(re.escape(spelling)), text)
+        }
 
     def erase_row(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return the row with pseudonyms in place of the IDs, in the columns that the join does not depend on."""
@@ -179,7 +183,9 @@ class Mentions:
         data = buffer.to_pybytes() if buffer else b""
         if b"\\" in data:
             is_hit |= pc.match_substring(texts, "\\").fill_null(fill_value=False).to_numpy(zero_copy_only=False)
-        if len(self._by_word) <= _FEW and not any(word.encode() in data for word in self._by_word):
+        if len(self._by_word) <= _MAX_WORDS_FOR_BYTE_SEARCH and not any(
+            word.encode() in data for word in self._by_word
+        ):
             return is_hit
 
         buffers = [validity, offsets, pa.py_buffer(data.translate(_WORDS_ONLY))]
@@ -197,7 +203,7 @@ def possible_ids(text: str) -> set[str]:
         parts.add(value)
         words = [*_WORD.finditer(value)]
         for index, first in enumerate(words):
-            parts.update(value[first.start() : last.end()] for last in words[index : index + _MOST_WORDS])
+            parts.update(value[first.start() : last.end()] for last in words[index : index + _MAX_ID_WORDS])
     return {part for part in parts if len(part) >= SHORTEST}
 
 

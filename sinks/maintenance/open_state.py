@@ -16,7 +16,7 @@ from sinks.storage import Storage
 
 
 def decided_offsets(storage: Storage, manifest: Manifest) -> Offsets:
-    """Return the offsets of a partition's decided events, at least of all that its segments still contain."""
+    """Return offsets of decided events. They include every decided event that is still in a segment."""
     if not manifest.segments:
         return {}
     oldest = min(segment.min_event_time for segment in manifest.segments)
@@ -41,7 +41,7 @@ def undecided_events(
 
 
 def closed_windows(storage: Storage, manifest: Manifest, horizons: Mapping[str, Horizon]) -> Iterator[pa.Table]:
-    """Yield, as rows of residue, the windows in a partition's fact files that a close with these horizons needs."""
+    """Read from a partition's facts the windows that a close with these horizons needs; yield them as residue rows."""
     needed_after = {flag: horizon.decided_through - horizon.longest_window for flag, horizon in horizons.items()}
     earliest_start = min((needed_after[flag] - horizons[flag].longest_window for flag in horizons), default=0)
 

@@ -1,11 +1,11 @@
-"""Deletes rows that are older than they may be kept: whole days, each once its first instant is that old.
+"""Deletes expired rows, in whole days. A day expires as soon as its first instant is older than the retention period.
 
-It is one commit (see `sinks.maintenance.rewriting`), so a worker that is killed leaves all rows of a partition's day or
-none. Open events go too: that a window is still open, or that a readout needs them, is no reason to keep them longer.
+A deletion is one commit (see `sinks.maintenance.rewriting`), so a worker that is killed leaves all rows of a
+partition's day or none. Open events expire too, even if their window is still open or a readout needs them.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 from typing import Final
@@ -14,37 +14,66 @@ import pyarrow as pa
 
 from contracts.durations import DAY
 from contracts.flags import ALLOWED_EARLINESS
-from sinks.committing.manifest import FileRef, Manifest, SegmentRef
+from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
 from sinks.formats.arrays import times
-from sinks.formats.positions import POSITION, are_among, with_positions
+from sinks.formats.parquet import Stamp
+from sinks.formats.positions import POSITION, Offsets, are_among, with_positions
 from sinks.formats.segments import write_again
 from sinks.formats.tables import TABLES, day_of, read_table_file
 from sinks.maintenance.rewriting import NewFiles, Removed, Rewriter
 from sinks.storage import Storage
 
-_ROUND_ROWS: Final = 10_000_000
-"""About so many rows are deleted at once, since all their offsets are in memory."""
+_MAX_ROUND_ROWS: Final = 10_000_000
+"""One commit deletes about this many rows at most, since all their offsets are held in memory."""
 
-_NAMES: Final = ["kind", "event", "guardrail"]
-"""What a metric reads of an event without a flag."""
+_NAME_COLUMNS: Final = ["kind", "event", "guardrail"]
+"""The columns of `unit_events` by which a metric selects its events."""
+
+_END_OF_TIME: Final = 2**62
 
 
 @dataclass(frozen=True, slots=True)
 class Keep:
-    """How long rows may stay, in µs; None for as long as the lake."""
+    """How long rows are kept, in µs; None keeps them forever."""
 
     events: int | None = None
-    """Records, whatever became of them."""
+    """Applies to all records, whatever their fate."""
     facts: int | None = None
 
     def since(self, now: int) -> dict[str, int]:
-        """Return the time by table from which on rows may stay, always the start of a day (UTC)."""
+        """Return each table's cutoff: the start of the first day (UTC) that is kept."""
         spans = {table: self.facts if table == "facts" else self.events for table in TABLES}
         return {table: ((now - span) // DAY + 1) * DAY for table, span in spans.items() if span is not None}
 
 
+@dataclass(slots=True)
+class _ExpiredRows:
+    """A summary of the deleted rows, for the next manifest."""
+
+    events: Removed = field(default_factory=Removed)
+    facts: Removed = field(default_factory=Removed)
+    flags_by_table: dict[str, set[str]] = field(default_factory=lambda: {"events": set(), "facts": set()})
+    event_names: set[tuple[str, str]] = field(default_factory=set)
+    """Kind and name of the deleted events without a flag."""
+
+    def add_file(self, storage: Storage, file: FileRef) -> None:
+        columns = [*POSITION, "reason", "flag_key"]
+        if file.table == "unit_events":
+            columns += _NAME_COLUMNS
+        rows = pa.concat_tables(read_table_file(storage, file, columns))
+
+        removed = self.facts if file.table == "facts" else self.events
+        removed.add(rows, file.table)
+
+        if file.table in self.flags_by_table:
+            self.flags_by_table[file.table].update(rows["flag_key"].unique().to_pylist())
+        if file.table == "unit_events":
+            for row in rows.group_by(_NAME_COLUMNS).aggregate([]).to_pylist():
+                self.event_names.add((row["kind"], row["guardrail"] or row["event"]))
+
+
 class Retention:
-    """Deletes old rows of any partition. Use one partition from one thread at a time, as a `Compactor`."""
+    """Deletes the expired rows of any partition. Use a partition from one thread at a time."""
 
     def __init__(
         self,
@@ -55,91 +84,126 @@ class Retention:
         new_id: Callable[[], str],
         on_step: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """`clock`, `new_id` and `on_step` are as for a `Checkpointer`, with `steps("expire")`."""
+        """`clock`, `new_id` and `on_step` are as for a `PartitionRewriter` named "expire"."""
         self._storage = storage
-        self._keep = keep
+        self._policy = keep
         self._clock = clock
         self._rewriter = Rewriter(storage, "expire", clock, new_id, on_step)
 
     def expire(self, base: Manifest) -> Manifest | None:
-        """Delete some days that are too old, the oldest first; return the new manifest, or None if there are none.
+        """Delete the oldest expired days. Return the new manifest, or None if nothing has expired.
 
-        `base` is the newest manifest, published. Raises what `Rewriter.rewrite` raises.
+        `base` is the newest manifest, and must be published. Raises like `PartitionRewriter.rewrite`.
         """
-        since = self._keep.since(self._clock())
-        return self._rewriter.rewrite(base, partial(self._without_old, base, since)) if since else None
-
-    def _without_old(self, base: Manifest, since: Mapping[str, int], files: Sequence[FileRef]) -> NewFiles | None:
-        """Return the partition without the oldest rows from before the times `since`, by table."""
-        expired, until = _oldest([file for file in files if day_of(file) < since.get(file.table, 0)])
-        since = {table: min(time, until) for table, time in since.items()}
-        too_old = since.get("events", 0) - ALLOWED_EARLINESS  # later ones may be in a window that stays
-        if not expired and not any(segment.min_event_time < too_old for segment in base.segments):
+        cutoffs = self._policy.since(self._clock())
+        if not cutoffs:
             return None
-        stamp = self._rewriter.stage(base)
-        old, names = {file.name for file in expired}, {*base.deleted_names}
-        events, facts = Removed(), Removed()
-        flags: dict[str, set[str]] = {"events": set(), "facts": set()}
-        for file in expired:
-            wanted = [*POSITION, "reason", "flag_key", *(_NAMES if file.table == "unit_events" else ())]
-            rows = pa.concat_tables(read_table_file(self._storage, file, wanted))
-            (facts if file.table == "facts" else events).add(rows, file.table)
-            if file.table in flags:
-                flags[file.table].update(rows["flag_key"].unique().to_pylist())
-            if file.table == "unit_events":
-                found = rows.group_by(_NAMES).aggregate([]).select(_NAMES).to_pydict()
-                names |= {(kind, name or event) for kind, event, name in zip(*found.values(), strict=True)}
-        gone = events.offsets()
+        return self._rewriter.rewrite(base, partial(self._stage_deletion, base, cutoffs))
 
-        def has_old(segment: SegmentRef) -> bool:
-            if segment.min_event_time < too_old or segment.has_carried:
-                return True
-            spans = {base.log(topic): span for topic, span in segment.offsets.items()}
-            return any(
-                log in gone and first <= gone[log][-1] and last >= gone[log][0] for log, (first, last) in spans.items()
-            )
+    def _stage_deletion(self, base: Manifest, cutoffs: Mapping[str, int], files: Sequence[FileRef]) -> NewFiles | None:
+        """Return the partition's files without the oldest expired days; None if nothing has expired.
 
-        def young(rows: pa.Table) -> pa.Table:
-            """Return the events that stay. Decided ones go with their rows in tables: else they would be open again."""
-            records = with_positions(rows, base.generation, base.partition)
-            is_gone = are_among(records, gone)
-            is_old = times(rows["event_time"]) < too_old
-            events.add(records.filter(pa.array(is_old & ~is_gone)))
-            return rows.filter(pa.array(~(is_old | is_gone)))
+        For example, at noon on 20 June, with events kept for 7 days and facts for 10, the cutoffs are 14 June for
+        events and 11 June for facts:
 
+        1. Files of events up to 13 June are dropped, and files of facts up to 10 June.
+        2. Segments are rewritten without the events of those files, and without expired open events.
+        3. Residue is rewritten without the windows that began before 11 June.
+        4. The manifest records the cutoffs, so that readouts know which data is missing.
+
+        If only the days up to 8 June fit into one commit, both cutoffs become 9 June, and the next call continues.
+        """
+        all_expired_files = [file for file in files if day_of(file) < cutoffs.get(file.table, 0)]
+        expired_files, round_end = _limit_to_one_round(all_expired_files)
+        cutoffs = {table: min(cutoff, round_end) for table, cutoff in cutoffs.items()}
+
+        # An event may come slightly before its window, so an event just before the cutoff may belong to a kept window.
+        events_cutoff = cutoffs.get("events", 0)
+        open_events_cutoff = events_cutoff - ALLOWED_EARLINESS
+        if not expired_files and all(segment.min_event_time >= open_events_cutoff for segment in base.segments):
+            return None
+
+        origin = self._rewriter.stage(base)
+        expired = _ExpiredRows()
+        for file in expired_files:
+            expired.add_file(self._storage, file)
+
+        segments = self._trim_segments(base, origin, open_events_cutoff, expired.events)
+
+        # In a later generation, the fact of a closed window may be in the files of another partition.
+        residue = base.residue
+        if expired.facts.rows or (base.generation > 1 and "facts" in cutoffs):
+            residue = self._trim_residue(base, origin, cutoffs["facts"])
+
+        expired_names = {file.name for file in expired_files}
         return NewFiles(
-            stamp,
-            segments=write_again(self._storage, base.segments, stamp, has_old, young),
-            residue=write_again(
-                self._storage,
-                base.residue,
-                stamp,
-                # In a later generation, the fact of a closed window may be in the files of another partition.
-                lambda _: bool(facts.rows) or (base.generation > 1 and "facts" in since),
-                lambda windows: windows.filter(pa.array(times(windows["window_start"]) >= since["facts"])),
-            ),
-            files=[file for file in files if file.name not in old],
-            removed={"EVIDENCE_KEEP_EVENTS": events, "EVIDENCE_KEEP_FACTS": facts},
+            origin,
+            segments,
+            residue,
+            files=[file for file in files if file.name not in expired_names],
+            removed={"EVIDENCE_KEEP_EVENTS": expired.events, "EVIDENCE_KEEP_FACTS": expired.facts},
             fields={
-                "deleted_names": tuple(sorted(names)),
-                "expired_before": max(base.expired_before, since.get("events", 0)),
-                "horizons": {
-                    flag: horizon.model_copy(
-                        update={f"{table}_since": since[table] for table, some in flags.items() if flag in some}
-                    )
-                    for flag, horizon in base.horizons.items()
-                },
+                "deleted_names": tuple(sorted({*base.deleted_names, *expired.event_names})),
+                "expired_before": max(base.expired_before, events_cutoff),
+                "horizons": _advance_horizons(base, cutoffs, expired),
             },
         )
 
+    def _trim_segments(self, base: Manifest, origin: Stamp, cutoff: int, removed: Removed) -> tuple[SegmentRef, ...]:
+        """Drop the events that `removed` lists. Also drop open events before the cutoff, and add them to `removed`.
 
-def _oldest(files: Sequence[FileRef]) -> tuple[list[FileRef], int]:
-    """Return the files of the oldest days, about as many as are deleted at once, and when the next day begins."""
-    found, rows = list[FileRef](), 0
-    for begins, of_day in groupby(sorted(files, key=day_of), key=day_of):
-        some = [*of_day]
-        rows += sum(file.rows for file in some)
-        if found and rows > _ROUND_ROWS:
-            return found, begins
-        found += some
-    return found, 2**62
+        A segment may still contain decided events. If only their table rows were deleted, they would be open again.
+        """
+        decided_offsets = removed.offsets()
+
+        def may_have_expired_events(segment: SegmentRef) -> bool:
+            return segment.min_event_time < cutoff or _may_contain(base, segment, decided_offsets)
+
+        def drop_expired_events(rows: pa.Table) -> pa.Table:
+            records = with_positions(rows, base.generation, base.partition)
+            is_removed = are_among(records, decided_offsets)
+            is_expired = times(rows["event_time"]) < cutoff
+            removed.add(records.filter(pa.array(is_expired & ~is_removed)))
+            return rows.filter(pa.array(~(is_expired | is_removed)))
+
+        return write_again(self._storage, base.segments, origin, may_have_expired_events, drop_expired_events)
+
+    def _trim_residue(self, base: Manifest, origin: Stamp, cutoff: int) -> tuple[ResidueRef, ...]:
+        def drop_expired_windows(windows: pa.Table) -> pa.Table:
+            return windows.filter(pa.array(times(windows["window_start"]) >= cutoff))
+
+        return write_again(self._storage, base.residue, origin, lambda _: True, drop_expired_windows)
+
+
+def _limit_to_one_round(files: Sequence[FileRef]) -> tuple[list[FileRef], int]:
+    """Return the files of the oldest days that fit into one commit, and the start of the first day that does not."""
+    chosen: list[FileRef] = []
+    rows = 0
+    for day_start, group in groupby(sorted(files, key=day_of), key=day_of):
+        day_files = [*group]
+        rows += sum(file.rows for file in day_files)
+        if chosen and rows > _MAX_ROUND_ROWS:
+            return chosen, day_start
+        chosen += day_files
+    return chosen, _END_OF_TIME
+
+
+def _may_contain(base: Manifest, segment: SegmentRef, offsets: Offsets) -> bool:
+    """Return whether a segment may contain any of the sorted offsets."""
+    if segment.has_carried:  # the manifest lists no offsets for events of earlier generations
+        return True
+
+    for topic, (first, last) in segment.offsets.items():
+        log_offsets = offsets.get(base.log(topic))
+        if log_offsets is not None and first <= log_offsets[-1] and last >= log_offsets[0]:
+            return True
+    return False
+
+
+def _advance_horizons(base: Manifest, cutoffs: Mapping[str, int], expired: _ExpiredRows) -> dict[str, Horizon]:
+    """Return all horizons, with `events_since` or `facts_since` at the cutoff for each flag that lost such rows."""
+    horizons = dict(base.horizons)
+    for table, flags in expired.flags_by_table.items():
+        for flag in flags & horizons.keys():
+            horizons[flag] = horizons[flag].model_copy(update={f"{table}_since": cutoffs[table]})
+    return horizons

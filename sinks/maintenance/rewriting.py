@@ -2,11 +2,11 @@
 
 It is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`): the new files are written
 first, then the next manifest names them in place of the old ones. Killed at any point, a partition has all old files or
-all new ones. A worker that owns the partition is fenced, unless it is the one that does it.
+all new ones. The worker that owns the partition is fenced, unless it runs the rewrite itself.
 
-Rows that are removed on purpose leave a trace in the manifest: how many, when and by which rule, but never whose. It
-also lists the offsets of their records, so that an audit still finds every other offset without a row. An offset says
-nothing once Kafka has deleted the record.
+The manifest records each deliberate removal: how many rows, when and by which rule, but not their units. It also lists
+the removed offsets, so that an audit can still report any other offset that lacks a row. An offset identifies nobody
+once Kafka has deleted the record.
 """
 
 from collections import Counter, defaultdict
@@ -27,11 +27,11 @@ from sinks.formats.positions import Offsets, as_ranges, offsets_by_log
 from sinks.storage import Storage
 
 _FATES: Final = {"facts": "facts", "events": "joined", "unit_events": "by_unit"}
-"""The fate of a table's rows; those of the others have their reason in it."""
+"""The fate of each table's rows. In the remaining tables, the fate is `<table>.<reason>`."""
 
 
 def steps(name: str) -> tuple[str, ...]:
-    """Return the steps that a `Rewriter` of this name reports to `on_step`."""
+    """Return the steps that a `PartitionRewriter` of this name reports to `on_step`."""
     return tuple(f"{name} {step}" for step in ("stage", *COMMIT_STEPS))
 
 
@@ -59,15 +59,15 @@ class Removed:
 
 @dataclass(frozen=True, slots=True)
 class NewFiles:
-    """What the next manifest names in place of files of the last one."""
+    """The files of a partition after a rewrite."""
 
-    stamp: Stamp
+    origin: Stamp
     segments: tuple[SegmentRef, ...]
     residue: tuple[ResidueRef, ...]
     files: Sequence[FileRef] | None = None
-    """All table files; None for those of before."""
+    """All table files; None if they are unchanged."""
     removed: Mapping[str, Removed] | None = None
-    """By rule; None unless rows are to disappear. Then replaced events do not stay for running queries."""
+    """The deleted rows by rule. Unless it is None, old segments are deleted at once, even under running queries."""
     fields: Mapping[str, object] = field(default_factory=dict)
     """Other changes of the manifest."""
 
@@ -83,7 +83,7 @@ class Rewriter:
         new_id: Callable[[], str],
         on_step: Callable[[str], None],
     ) -> None:
-        """`clock`, `new_id` and `on_step` are as for a `Checkpointer`; the steps are those of `steps(name)`."""
+        """`clock` returns µs, and `new_id` a unique writer ID. `on_step` gets each of `rewrite_steps(name)`."""
         self._storage = storage
         self._clock = clock
         self._new_id = new_id
@@ -91,52 +91,55 @@ class Rewriter:
         self._committer = Committer(storage, lambda step: on_step(f"{name} {step}"))
 
     def stage(self, base: Manifest) -> Stamp:
-        """Begin to write files; return their stamp."""
+        """Begin the staging step, and return the origin for the new files."""
         self._stage()
         return Stamp(base.lake_id, base.partition, base.seq + 1, self._new_id(), base.pipeline_version, {})
 
     def rewrite(self, base: Manifest, change: Callable[[Sequence[FileRef]], NewFiles | None]) -> Manifest | None:
-        """Commit what `change` returns, given all table files; return the new manifest, or None if it returns None.
+        """Call `change` with all table files and commit its result. Return the new manifest; None if nothing changed.
 
         `base` is the newest manifest, published. Raises Fenced if another writer has committed first: then nothing has
         changed. Raises DamagedFile if a file is not as it was written. After StorageUnavailable, call it again.
         """
-        done = self._committer.earlier(base)
-        if done is not None:
-            return done
+        committed = self._committer.earlier(base)
+        if committed is not None:
+            return committed
+
         with fencing(self._storage, base):
             files = [file.model_copy(update={"staged": None}) for file in table_files(self._storage, base)]
-            changed = change(files)
-            if changed is None:
+            new_files = change(files)
+            if new_files is None:
                 return None
-            manifest = archived(self._storage, self._next(base, files, changed), changed.stamp)
+            manifest = archived(self._storage, self._next_manifest(base, files, new_files), new_files.origin)
         self._committer.commit(manifest)
-        if changed.removed is not None:
-            sweep(self._storage, manifest)  # what a worker has staged that is fenced now
+        if new_files.removed is not None:
+            sweep(self._storage, manifest)  # the fenced worker may have staged files with the removed rows
         return manifest
 
-    def _next(self, base: Manifest, files: Sequence[FileRef], change: NewFiles) -> Manifest:
+    def _next_manifest(self, base: Manifest, files: Sequence[FileRef], change: NewFiles) -> Manifest:
         """Return the next manifest. If table files change, it lists all of them itself."""
         changes = {"segments": change.segments, "residue": change.residue, **change.fields}
         retire = base.live() - {file.name for file in (*change.segments, *change.residue)}
         if change.files is not None:
             replaced = {file.name for file in files} - {file.name for file in change.files}
             if replaced:
-                stage_marker(self._storage, change.stamp.staging)
+                stage_marker(self._storage, change.origin.staging)
             changes |= {"files": tuple(change.files), "replaced": tuple(sorted(replaced))}
             changes["archives"] = tuple(archive for archive in base.archives if archive.holds != "files")
             retire |= {archive.name for archive in base.archives if archive.holds == "files"}
-        manifest = base.successor(change.stamp.writer, self._clock(), retire, **changes)
+        manifest = base.successor(change.origin.writer, self._clock(), retire, **changes)
         if change.removed is None:
             return manifest
+
+        # Backdating the retirement makes this commit delete the old segments, which contain the removed rows.
         retired = (
             file.model_copy(update={"at": 0}) if file.name.startswith("segments/") else file
             for file in manifest.retired
         )
         manifest = manifest.model_copy(update={"retired": tuple(retired)})
-        return self._record_removals(manifest, change.removed, change.stamp)
+        return self._record_removals(manifest, change.removed, change.origin)
 
-    def _record_removals(self, manifest: Manifest, by_rule: Mapping[str, Removed], stamp: Stamp) -> Manifest:
+    def _record_removals(self, manifest: Manifest, by_rule: Mapping[str, Removed], origin: Stamp) -> Manifest:
         earlier = defaultdict[Log, list[Range]](list)
         for rule, removed in by_rule.items():
             current: dict[str, list[Range]] = {}
@@ -147,18 +150,18 @@ class Rewriter:
                     earlier[log] += as_ranges(offsets)
             if removed.rows:
                 manifest = after_removal(manifest, rule, removed.rows, current)
-        return add_ranges(self._storage, manifest, "removed", earlier, stamp)
+        return add_ranges(self._storage, manifest, "removed", earlier, origin)
 
 
 def after_removal(
     manifest: Manifest, rule: str, rows: Mapping[str, int], offsets: Mapping[str, Iterable[Range]]
 ) -> Manifest:
-    """Return a manifest that is not committed yet with the trace of removed rows.
+    """Return an uncommitted manifest with a removal recorded in it.
 
-    `rows` has their number by fate: `facts`, the fates of `Manifest.totals`, and `open` for events without one.
-    `offsets` has those of this generation's records by topic. No segment may still have one: it would be open again.
+    `rows` counts the removed rows by fate: `facts`, the fates of `Manifest.totals`, and `open` for undecided events.
+    `offsets` has this generation's removed offsets by topic. No segment may contain them, or they would be open again.
     """
-    ranges = {topic: merged(found) for topic, found in offsets.items()}
+    ranges = {topic: merged(topic_ranges) for topic, topic_ranges in offsets.items()}
     totals = Counter(manifest.totals)
     totals.subtract({fate: count for fate, count in rows.items() if fate != "open"})
     totals["removed"] += sum(count for fate, count in rows.items() if fate != "facts")
@@ -179,4 +182,4 @@ def fates_of(table: str, rows: pa.Table) -> dict[str, int]:
     """Return the number of a table's rows by fate, as in `Manifest.totals`."""
     if table in _FATES:
         return {_FATES[table]: len(rows)}
-    return {f"{table}.{each['values']}": each["counts"] for each in rows["reason"].value_counts().to_pylist()}
+    return {f"{table}.{reason['values']}": reason["counts"] for reason in rows["reason"].value_counts().to_pylist()}

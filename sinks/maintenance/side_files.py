@@ -38,10 +38,10 @@ def unreachable_files(storage: Storage, mentions: Mentions) -> Iterator[str]:
 
     listed = storage.list("tables")
     manifests = newest_manifests(storage)
-    named = {file.name for manifest in manifests for file in table_files(storage, manifest)}
-    named.update(*(manifest.replaced for manifest in manifests))
+    referenced = {file.name for manifest in manifests for file in table_files(storage, manifest)}
+    referenced.update(*(manifest.replaced for manifest in manifests))
     for name in listed:
-        if name not in named and "/_delta_log/" not in name and MARKER not in name and storage.exists(name):
+        if name not in referenced and "/_delta_log/" not in name and MARKER not in name and storage.exists(name):
             yield f"{name} was not searched, since no manifest names it; delete it"
 
 

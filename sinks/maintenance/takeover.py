@@ -1,8 +1,8 @@
-"""Takes a partition over: finishes what its last writer left, and upgrades its state to the version at hand.
+"""Takes a partition over: finishes its last writer's commit, and upgrades its state to the current format.
 
 An upgrade is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`). Its manifest names
-the open events in files of this version, so workers of an older one refuse the partition from then on. Table files
-stay, since every reader reads all versions, also in one lake; compactions write those again that lack columns.
+the open events in files of the current format, so older workers refuse the partition from then on. Table files stay,
+since readers accept any mix of formats. Compactions later rewrite the table files that lack columns.
 
 **To add a column**, append it as nullable to the schema of its table or of events. No other code is needed: files
 without it are read with nulls. Any other change needs a module like `sinks.formats.version_1`, which says what differed
@@ -35,8 +35,7 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
 ) -> Manifest | None:
     """Return the newest manifest of a partition for this `version` of the software, or None if it has none.
 
-    `clock` and `new_id` are as for a `Checkpointer`. An upgrade reports `steps("upgrade")` to `on_step`. After any
-    error, call it again.
+    `clock`, `new_id` and `on_step` are as for a `PartitionRewriter` named "upgrade". After any error, call it again.
     """
     rewriter = Rewriter(storage, "upgrade", clock, new_id, on_step)
     while True:
@@ -46,15 +45,15 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
         newest = newest.model_copy(update={"pipeline_version": version})
         if newest.schema_version == SCHEMA_VERSION:
             return newest
-        with suppress(Fenced):  # then from the manifest of the other writer
-            return rewriter.rewrite(newest, partial(_upgraded, storage, newest, rewriter.stage(newest)))
+        with suppress(Fenced):  # retry from the other writer's manifest
+            return rewriter.rewrite(newest, partial(_upgrade_files, storage, newest, rewriter.stage(newest)))
 
 
-def _upgraded(storage: Storage, base: Manifest, stamp: Stamp, _files: object) -> NewFiles:
-    """Write the segments and residue of version 1 again."""
+def _upgrade_files(storage: Storage, base: Manifest, origin: Stamp, _files: object) -> NewFiles:
+    """Rewrite the segments and residue of format 1 in the current format."""
 
     def is_old(file: StoredFile) -> bool:
         return version_1.wrote(file.name)
 
-    segments = write_again(storage, base.segments, stamp, is_old)
-    return NewFiles(stamp, segments, write_again(storage, base.residue, stamp, is_old))
+    segments = write_again(storage, base.segments, origin, is_old)
+    return NewFiles(origin, segments, write_again(storage, base.residue, origin, is_old))

@@ -17,7 +17,7 @@ _DIRECTORY: Final = "forgotten"
 
 
 class Cutoff(NamedTuple):
-    """Which records of an ID are forgotten: those up to either time, in µs. Later records are new."""
+    """A record of an ID is forgotten if its event time or its record time is at most this, in µs."""
 
     event_time: int = -1
     record_time: int = -1
@@ -40,12 +40,12 @@ class Tombstones:
     def __init__(self, storage: Storage, lake_id: str) -> None:
         """Read the list."""
         self.latest = NOT_FORGOTTEN
-        """No record after both of its times is forgotten, so live traffic needs no lookups."""
+        """The latest cutoff of any ID. No record after it is forgotten, so live traffic needs no lookups."""
         self._storage = storage
         self._salt = lake_id.encode()
         self._cutoffs: dict[str, Cutoff] = {}
         self._files: set[str] = set()
-        self._merging = threading.Lock()
+        self._lock = threading.Lock()
         self.refresh()
 
     def cutoff(self, identifier: str) -> Cutoff:
@@ -65,7 +65,7 @@ class Tombstones:
                 self._files.add(name)
 
     def add(self, cutoffs: Mapping[str, Cutoff], new_id: Callable[[], str]) -> None:
-        """Add IDs durably, in a file that replaces all those that were read."""
+        """Add IDs durably. Writes the whole list to one new file, and deletes the files that it was read from."""
         self.refresh()
         self._merge({self._digest(identifier): cutoff for identifier, cutoff in cutoffs.items()})
         name = f"{_DIRECTORY}/{new_id()}.json"
@@ -74,7 +74,7 @@ class Tombstones:
         self._files = {name}
 
     def _merge(self, cutoffs: Mapping[str, Cutoff]) -> None:
-        with self._merging:
+        with self._lock:
             for digest, cutoff in cutoffs.items():
                 self._cutoffs[digest] = cutoff.extended(self._cutoffs.get(digest, NOT_FORGOTTEN))
                 self.latest = self.latest.extended(cutoff)

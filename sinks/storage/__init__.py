@@ -1,4 +1,4 @@
-"""Where the files of a lake are stored: a protocol, a local directory, and a bucket.
+"""Stores the files of a lake in a local directory or a bucket. Start with `Storage` in `protocol.py`.
 
 Names are relative and use `/`, as in `segments/p00003/12-ab34.arrow`. A file is written once under a name of its own
 and never changed; it may get another name, and be deleted. Each call is durable when it returns: it survives a power
@@ -36,7 +36,7 @@ def is_bucket(lake: str) -> bool:
 
 
 def location_of(lake: str | Path) -> str:
-    """Return what is before the first `/` of each file's name: an absolute path, or the URL."""
+    """Return the root of a lake as an absolute path or a URL, without a trailing slash."""
     return str(lake).rstrip("/") if is_bucket(str(lake)) else str(Path(lake).absolute())
 
 

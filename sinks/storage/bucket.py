@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from obstore.store import ClientConfig, ObjectStore, RetryConfig, S3CredentialProvider
 
 _CLIENT: Final["ClientConfig"] = {"allow_http": True, "connect_timeout": "5s", "timeout": "30s"}
-"""An endpoint with http:// is the user's choice; the stores' own are all https."""
+"""HTTP is allowed for endpoints that the user configures. The vendors' default endpoints all use HTTPS."""
 
 _RETRIES: Final["RetryConfig"] = {
     "max_retries": 8,
@@ -36,17 +36,16 @@ _RETRIES: Final["RetryConfig"] = {
 }
 """About 7 s where a store refuses requests, 90 s at most. The worker then keeps its events and tries again."""
 
-_ROLES: Final = ("169.254.", "metadata.google.internal")
-"""Where a machine asks for the credentials of its role, when there are no others."""
+_METADATA_HOSTS: Final = ("169.254.", "metadata.google.internal")
+"""A client that has no other credentials asks these hosts for the credentials of its machine's role."""
 
-_FIT: Final = "use S3, Google Cloud Storage, Azure, R2 or a current MinIO"
-"""What to do about a store without conditional writes."""
+_CONDITIONAL_WRITES_FIX: Final = "use S3, Google Cloud Storage, Azure, R2 or a current MinIO"
 
-_CONFLICTS: Final = 10
-"""How often an object is put again, if the store refuses it but has none of that name."""
+_MAX_PUT_ATTEMPTS: Final = 10
+"""A conditional put is retried if the store refuses it although the object does not exist."""
 
 _PIECE_BYTES: Final = 1 << 20
-"""Read at once, so that fetching many files at the same time takes little memory."""
+"""The chunk size of downloads. It is small, so that many parallel downloads take little memory."""
 
 _PART_BYTES: Final = 16 << 20
 """Larger files are sent in parts of this size, each within the timeout of a request."""
@@ -65,21 +64,21 @@ class BucketStorage:
         self.url = url.rstrip("/")
         self._store = client_of(self.url)
         self._cache = cache_of(self.url)
-        self._conditional = False  # whether the store was seen to refuse a name that exists
+        self._conditional_writes_verified = False
 
     def create_once(self, name: str, data: bytes) -> bool:
-        """See `Storage.create_once`; a repeated request finds its own object, and knows it by the content."""
+        """See `Storage.create_once`. A retried request recognizes the object that it created by its content."""
         with faults("write", f"{self.url}/{name}"):
-            for _ in range(_CONFLICTS):
+            for _ in range(_MAX_PUT_ATTEMPTS):
                 try:
                     self._store.put(checked(name), data, mode="create")
                 except AlreadyExistsError:
-                    self._conditional = True
+                    self._conditional_writes_verified = True
                     with suppress(FileNotFoundError):  # S3 also refuses a put during another request for the name
                         return self.read(name) == data
                     continue
-                if not self._conditional:
-                    self._require_conditions(name, data)
+                if not self._conditional_writes_verified:
+                    self._verify_conditional_writes(name, data)
                 return True
         raise StorageUnavailable(f"cannot write {self.url}/{name}: other requests for it conflict; try again")
 
@@ -102,7 +101,7 @@ class BucketStorage:
 
     def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
         """See `Storage.read_newest`; a file is downloaded only if the listing shows an unknown ETag."""
-        versions = {each["path"]: each["e_tag"] for each in self._listing(directory)}
+        versions = {entry["path"]: entry["e_tag"] for entry in self._listing(directory)}
 
         def read(name: str) -> bytes:
             version = versions[name]
@@ -136,7 +135,7 @@ class BucketStorage:
         return False
 
     def list(self, *directories: str) -> list[str]:
-        return sorted(each["path"] for listing in parallel(self._listing, directories) for each in listing)
+        return sorted(entry["path"] for listing in parallel(self._listing, directories) for entry in listing)
 
     def copy(self, sources: Mapping[str, str]) -> None:
         def copy(name: str) -> None:
@@ -156,7 +155,7 @@ class BucketStorage:
         with faults("delete", f"{self.url}/{names[0]}"):
             try:
                 self._store.delete([checked(name) for name in names])
-            except FileNotFoundError:  # not all stores accept names that are gone, and one of them stops the rest
+            except FileNotFoundError:  # some stores abort a bulk delete at the first missing object
                 for name in names:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
@@ -164,7 +163,7 @@ class BucketStorage:
 
     def _listing(self, directory: str) -> Iterable["ObjectMeta"]:
         with faults("list", f"{self.url}/{directory}"):
-            return [each for page in self._store.list(f"{checked(directory)}/") for each in page]
+            return [entry for page in self._store.list(f"{checked(directory)}/") for entry in page]
 
     def _copy(self, source: str, name: str) -> None:
         """Let the store copy the object; on Azure, send it again.
@@ -177,15 +176,15 @@ class BucketStorage:
         else:
             self._store.copy(source, name)
 
-    def _require_conditions(self, name: str, data: bytes) -> None:
+    def _verify_conditional_writes(self, name: str, data: bytes) -> None:
         """Raise SettingsError if the store accepts a second conditional put of the same object."""
         with suppress(AlreadyExistsError):
             self._store.put(name, data, mode="create")
             raise SettingsError(
                 f"EVIDENCE_LAKE={self.url}: this store ignores conditional writes (If-None-Match), which keep two "
-                f"workers apart; {_FIT}"
+                f"workers apart; {_CONDITIONAL_WRITES_FIX}"
             )
-        self._conditional = True
+        self._conditional_writes_verified = True
 
 
 @contextmanager
@@ -195,16 +194,19 @@ def faults(verb: str, url: str) -> Iterator[None]:
         yield
     except FileNotFoundError as error:
         if verb == "write":
-            why, fix = one_line(error), "create the bucket, or correct the access key"
-            raise StorageUnavailable(f"cannot write {url}: {why}; {fix}") from None
+            fix = "create the bucket, or correct the access key"
+            raise StorageUnavailable(f"cannot write {url}: {one_line(error)}; {fix}") from None
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), url) from None
     except BaseError as error:
-        why, fix = one_line(error), "check the address, the credentials and their permissions"
-        if any(host in why for host in _ROLES):
-            why, fix = "there are no credentials", "set those of the store, or give this machine a role"
-        if verb == "write" and re.search("Not ?Implemented", why):
-            why, fix = "this store refuses conditional writes (If-None-Match)", _FIT
-        raise StorageUnavailable(f"cannot {verb} {url}: {why}; {fix}") from error
+        cause = one_line(error)
+        fix = "check the address, the credentials and their permissions"
+        if any(host in cause for host in _METADATA_HOSTS):
+            cause = "there are no credentials"
+            fix = "set those of the store, or give this machine a role"
+        if verb == "write" and re.search("Not ?Implemented", cause):
+            cause = "this store refuses conditional writes (If-None-Match)"
+            fix = _CONDITIONAL_WRITES_FIX
+        raise StorageUnavailable(f"cannot {verb} {url}: {cause}; {fix}") from error
 
 
 def client_of(url: str) -> "ObjectStore":
@@ -217,24 +219,25 @@ def client_of(url: str) -> "ObjectStore":
 
 @lru_cache(maxsize=16)  # a client keeps its connections and its temporary credentials
 def _client(url: str, _environment: object) -> "ObjectStore":
-    if re.search(r"[?#*[]", url):  # of a query or a pattern
+    if re.search(r"[?#*[]", url):  # these characters would start a query string, a fragment or a glob
         raise SettingsError(f"EVIDENCE_LAKE={url}: must not contain ?, #, * or [; write s3://bucket/prefix")
     endpoint = os.environ.get("AWS_ENDPOINT_URL")
     if endpoint and not re.fullmatch(r"https?://[^/\s]\S*", endpoint):  # obstore would panic
         raise SettingsError(f"AWS_ENDPOINT_URL={endpoint}: not a URL; write https://host, or http://host without TLS")
     options: dict[str, Any] = {"client_options": _CLIENT, "retry_config": _RETRIES}
     if url.startswith("s3://") and (profile := os.environ.get("AWS_PROFILE")):
-        options["credential_provider"] = _profile(profile)
+        options["credential_provider"] = _profile_credentials(profile)
     try:
         return from_url(url, **options)
     except (BaseError, ValueError) as error:
-        why, fix = one_line(error), "write a directory, or s3://bucket/prefix, gs://… or az://…"
-        if "Account must be specified" in why:
+        cause = one_line(error)
+        fix = "write a directory, or s3://bucket/prefix, gs://… or az://…"
+        if "Account must be specified" in cause:
             fix = "set AZURE_STORAGE_ACCOUNT_NAME"
-        raise SettingsError(f"EVIDENCE_LAKE={url}: {why}; {fix}") from None
+        raise SettingsError(f"EVIDENCE_LAKE={url}: {cause}; {fix}") from None
 
 
-def _profile(name: str) -> "S3CredentialProvider":
+def _profile_credentials(name: str) -> "S3CredentialProvider":
     """Return a provider for the credentials of an AWS profile."""
     try:
         from botocore.exceptions import BotoCoreError  # noqa: PLC0415 - only profiles need it

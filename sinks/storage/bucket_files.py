@@ -1,4 +1,4 @@
-"""The files of a bucket as DuckDB reads them: only the parts that a query needs, and nothing can be written."""
+"""A read-only fsspec file system through which DuckDB reads a bucket. It downloads only the ranges that are needed."""
 
 import io
 import re
@@ -27,10 +27,10 @@ BLOCK_BYTES: Final = 256 << 10
 class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
     """Everything below a URL, for `duckdb.register_filesystem`.
 
-    It keeps what it has listed, so that opening a file takes no request: files never change.
+    It caches the metadata from listings, so that opening a file takes no request. Files never change.
     """
 
-    cachable = False  # by fsspec, among all that have equal arguments
+    cachable = False  # otherwise fsspec shares one instance between callers with equal arguments
 
     def __init__(self, url: str, known: Iterable[StoredFile] | None = None) -> None:
         """For a lake, give the `known` files: they count as listed, and stay in the cache of the process."""
@@ -50,61 +50,62 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
             }
 
     def glob(self, path: str, **_: object) -> list[str]:
-        """Return the URLs that match the pattern, in which only `**` matches a `/`; what is before a `*` is listed."""
+        """Return the URLs that match the pattern, in which only `**` matches a `/`. Lists the prefix before `*`."""
         if "*" not in path:
             return [path]
         name = self.name(path)
-        top = name.partition("*")[0].rpartition("/")[0]
+        prefix = name.partition("*")[0].rpartition("/")[0]
         with faults("list", path):
-            listed = [each for page in self.store.list(f"{top}/" if top else None) for each in page]
+            listed = [entry for page in self.store.list(f"{prefix}/" if prefix else None) for entry in page]
         matches = re.compile(glob_translate(name)).match
-        urls = {f"{self._url}/{each['path']}": each for each in listed if matches(each["path"])}
+        urls = {f"{self._url}/{entry['path']}": entry for entry in listed if matches(entry["path"])}
         self._listed.update(urls)
         return sorted(urls)
 
     def info(self, path: str, **_: object) -> dict[str, Any]:
         """Return what DuckDB asks of a file before it reads it."""
-        return {"name": path, "size": self._about(path)["size"], "type": "file"}
+        return {"name": path, "size": self._metadata(path)["size"], "type": "file"}
 
     def modified(self, path: str) -> datetime:
-        return self._about(path)["last_modified"]
+        return self._metadata(path)["last_modified"]
 
     def open(self, path: str, mode: str = "rb", **_: object) -> "_File":
         if mode != "rb":
             raise PermissionError(f"{path}: a query does not write to the lake's bucket; name a local file")
-        return _File(partial(self.read_range, path), self._about(path)["size"])
+        return _File(partial(self.read_range, path), self._metadata(path)["size"])
 
     def read_range(self, path: str, start: int, end: int) -> bytes:
         """Return a part of a file."""
-        end = min(end, self._about(path)["size"])
+        end = min(end, self._metadata(path)["size"])
         first = start - start % BLOCK_BYTES
         blocks = self._read_blocks(path, range(first, end, BLOCK_BYTES))
         return b"".join(blocks)[start - first : end - first]
 
     def fetch_small(self) -> None:
-        """Download the known files of one block, in parallel, before a compaction can replace them under a query."""
+        """Download the known files that fit into one block, before a compaction can replace them during a query."""
 
         def fetch(path: str) -> None:
             with suppress(FileNotFoundError):  # a query that needs the file reports it
                 self._read_blocks(path, range(1))
 
-        small = [path for path, about in self._listed.items() if about["size"] <= BLOCK_BYTES]
+        small = [path for path, metadata in self._listed.items() if metadata["size"] <= BLOCK_BYTES]
         parallel(fetch, [path for path in small if not self._cache.has_piece(self.name(path), self._label(path, 0))])
 
     def name(self, path: str) -> str:
-        """Return the name in the lake; other places of the bucket cannot be read."""
+        """Return a URL's file name in the lake. Raises PermissionError for a URL outside the lake."""
         if not path.startswith(f"{self._url}/"):
             raise PermissionError(f"{path} is not in the lake {self._url}; copy it to a local file to query it")
         return path.removeprefix(f"{self._url}/")
 
     def _read_blocks(self, path: str, starts: range) -> list[bytes]:
-        """Return the blocks at these offsets. Those that are not cached and adjacent take one request."""
-        name, about = self.name(path), self._about(path)
+        """Return the blocks at these offsets. Adjacent blocks that are not cached are fetched in one request."""
+        name = self.name(path)
+        metadata = self._metadata(path)
         labels = {start: self._label(path, start) for start in starts}
         blocks = {start: block for start in starts if (block := self._cache.piece(name, labels[start]))}
 
         if missing := [start for start in starts if start not in blocks]:
-            ends = [min(start + BLOCK_BYTES, about["size"]) for start in missing]
+            ends = [min(start + BLOCK_BYTES, metadata["size"]) for start in missing]
             with faults("read", path):
                 fetched = self.store.get_ranges(name, starts=missing, ends=ends)
             for start, content in zip(missing, fetched, strict=True):
@@ -113,10 +114,10 @@ class BucketFiles(AbstractFileSystem):  # type: ignore[misc]
         return [blocks[start] for start in starts]
 
     def _label(self, path: str, start: int) -> str:
-        about = self._about(path)
-        return f"{about['e_tag']} {about['last_modified']} {start}"
+        metadata = self._metadata(path)
+        return f"{metadata['e_tag']} {metadata['last_modified']} {start}"
 
-    def _about(self, path: str) -> "ObjectMeta":
+    def _metadata(self, path: str) -> "ObjectMeta":
         if path not in self._listed:
             with faults("read", path):
                 self._listed[path] = self.store.head(self.name(path))
@@ -134,21 +135,21 @@ class _File(io.RawIOBase):
         self._read_range = read_range
         self._size = size
         self._position = 0
-        self._sought: dict[int, int] = {}  # by thread
+        self._seek_positions: dict[int, int] = {}  # by thread
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         position = offset + (0, self._position, self._size)[whence]
-        self._position = self._sought[get_ident()] = position
+        self._position = self._seek_positions[get_ident()] = position
         return position
 
     def tell(self) -> int:
         return self._position
 
     def read(self, size: int = -1) -> bytes:
-        start = self._sought.pop(get_ident(), None)
+        start = self._seek_positions.pop(get_ident(), None)
         if start is None:  # the file is read in sequence, by any thread
             start = self._position
-            self._sought.clear()
+            self._seek_positions.clear()
         content = self._read_range(start, self._size if size < 0 else start + size)
         self._position = start + len(content)
         return content

@@ -22,15 +22,15 @@ MOST_BYTES: Final = 4 << 30
 """Beyond this, the least recently used copies are deleted."""
 
 IN_USE_S: Final = 600.0
-"""A close or a compaction may still open a path that it asked for so long ago."""
+"""A whole file is not evicted for this long after its last use, since a close or compaction may still open its path."""
 
 UNLISTED_S: Final = 30.0
 """A file that no manifest lists stays for so long after its last use: its checkpoint may not be committed yet."""
 
-_PARENT: Final = "_EVIDENCE_PARENT_DIRECTORY"
+_PARENT_DIRECTORY_VARIABLE: Final = "_EVIDENCE_PARENT_DIRECTORY"
 _PIECE: Final = ".piece"
 _DRAFT: Final = ".draft"
-_SIZE_CHECKS: Final = 32  # while as many bytes are added as the cache may hold
+_SIZE_CHECKS: Final = 32  # the size is checked whenever 1/32 of the capacity has been added
 
 
 class _Copy(NamedTuple):
@@ -40,19 +40,19 @@ class _Copy(NamedTuple):
 
 
 class FileCache:
-    """Files by name: whole ones, which readers open by their path, and small pieces, which they get as bytes."""
+    """Caches whole files, which readers open by their path, and small pieces of files, which they get as bytes."""
 
     def __init__(self, key: str = "", most_bytes: int = MOST_BYTES, clock: Callable[[], float] = time.time) -> None:
         """Share the files of all caches with this `key`. Without one, the files are deleted with this object."""
         self._key = key
         self._name = _digest(key) if key else uuid4().hex
-        self._most_bytes = most_bytes
+        self._max_bytes = most_bytes
         self._clock = clock
         self._unchecked_bytes = most_bytes  # a child process may find the cache full
 
     def path(self, name: str) -> Path | None:
-        """Return where the file is; None if it is not here."""
-        path = self._place(name)
+        """Return the path of the cached file; None if it is not cached."""
+        path = self._file_path(name)
         with suppress(FileNotFoundError):
             self._touch(path)
             return path
@@ -64,33 +64,33 @@ class FileCache:
 
         Raises `StorageUnavailable` if the disk cannot take it.
         """
-        with self._writing(self._place(name)) as file:
+        with self._writing(self._file_path(name)) as file:
             yield file
 
     def piece(self, name: str, label: str) -> bytes | None:
-        """Return a version or a range of a file; None if it is not here."""
-        path = self._place_of_piece(name, label)
+        """Return a version or a range of a file; None if it is not cached."""
+        path = self._piece_path(name, label)
         with suppress(FileNotFoundError):
             self._touch(path)
             return path.read_bytes()
         return None
 
     def has_piece(self, name: str, label: str) -> bool:
-        """Return whether a piece is here; that counts as a use."""
+        """Return whether a piece is cached, and mark it as recently used."""
         with suppress(FileNotFoundError):
-            self._touch(self._place_of_piece(name, label))
+            self._touch(self._piece_path(name, label))
             return True
         return False
 
     def add_piece(self, name: str, label: str, content: bytes) -> None:
         """Keep a version or a range of a file. Raises `StorageUnavailable` if the disk cannot take it."""
-        with self._writing(self._place_of_piece(name, label)) as file:
+        with self._writing(self._piece_path(name, label)) as file:
             file.write(content)
 
     def forget(self, *names: str) -> None:
-        """Delete the whole files that are here."""
+        """Delete the cached copies of these files, but not their pieces."""
         for name in names:
-            self._place(name).unlink(missing_ok=True)
+            self._file_path(name).unlink(missing_ok=True)
 
     def forget_pieces(self) -> None:
         """Delete all pieces. Unlike whole files, they were not checked against a checksum."""
@@ -99,10 +99,10 @@ class FileCache:
 
     def retain(self, names: Iterable[str]) -> None:
         """Delete all other files and their pieces, unless they were just used."""
-        kept = set(map(_digest, names))
+        listed_digests = set(map(_digest, names))
         unused_since = self._clock() - UNLISTED_S
         for copy in self._copies():
-            is_listed = copy.path.name.partition("-")[0] in kept
+            is_listed = copy.path.name.partition("-")[0] in listed_digests
             if not is_listed and copy.used_at <= unused_since:
                 copy.path.unlink(missing_ok=True)
 
@@ -125,13 +125,13 @@ class FileCache:
             finally:
                 draft.unlink(missing_ok=True)
 
-        if self._unchecked_bytes * _SIZE_CHECKS >= self._most_bytes:
+        if self._unchecked_bytes * _SIZE_CHECKS >= self._max_bytes:
             self._unchecked_bytes = 0
             self._shrink()
 
     def _shrink(self) -> None:
         copies = sorted(self._copies())
-        excess = sum(copy.size for copy in copies) - self._most_bytes
+        excess = sum(copy.size for copy in copies) - self._max_bytes
         unused_since = self._clock() - IN_USE_S
         for copy in copies:
             if excess > 0 and (copy.path.suffix == _PIECE or copy.used_at <= unused_since):
@@ -148,14 +148,14 @@ class FileCache:
         now = self._clock()
         os.utime(path, (now, now))
 
-    def _place(self, name: str, suffix: str = "") -> Path:
+    def _file_path(self, name: str, suffix: str = "") -> Path:
         return self._directory() / f"{_digest(name)}-{suffix or name.rpartition('/')[2]}"
 
-    def _place_of_piece(self, name: str, label: str) -> Path:
-        return self._place(name, _digest(label) + _PIECE)
+    def _piece_path(self, name: str, label: str) -> Path:
+        return self._file_path(name, _digest(label) + _PIECE)
 
     def _directory(self) -> Path:
-        parent = self._key and os.environ.get(_PARENT)
+        parent = self._key and os.environ.get(_PARENT_DIRECTORY_VARIABLE)
         return Path(parent or process_directory(), self._name)
 
 
@@ -167,7 +167,7 @@ def cache_of(url: str) -> FileCache:
 
 def sharing_environment() -> dict[str, str]:
     """Return the environment variables with which a child process uses the caches of this one."""
-    return os.environ | {_PARENT: str(process_directory())}
+    return os.environ | {_PARENT_DIRECTORY_VARIABLE: str(process_directory())}
 
 
 def _digest(text: str) -> str:

@@ -36,7 +36,7 @@ _REMEDIES: Final = {
 """How to fix an error of the operating system."""
 
 _PIECE_BYTES: Final = 2**18
-"""Read at once for a checksum; it fits into the processor's cache."""
+"""The chunk size for computing checksums. It fits into the processor's cache."""
 
 _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK, errno.ENOSYS})
 """Errors of `link` on a file system without hard links."""
@@ -49,9 +49,9 @@ class LocalStorage:
     """
 
     listing_s = 0.1
-    """See `Storage.listing_s`. The system lists some hundred files at a time, 1 ms for 3,000 unless it is very busy.
+    """See `Storage.listing_s`. The OS lists a few hundred files per call, and 3,000 in 1 ms unless it is very busy.
 
-    Without it, 3 of 1,400 listings were wrong in a directory of 1,500 files of which some were replaced all the time.
+    Without this wait, 3 of 1,400 listings were wrong in a directory of 1,500 files under constant replacement.
     """
 
     def __init__(self, root: Path) -> None:
@@ -72,7 +72,7 @@ class LocalStorage:
     @contextmanager
     def _temporary(self, path: Path, data: bytes) -> Iterator[Path]:
         """Yield a synced file beside `path`; sync the directory after the block."""
-        self._make(path.parent)
+        self._make_directory(path.parent)
         temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
         try:
             with _faults("write", temporary):
@@ -89,7 +89,7 @@ class LocalStorage:
     @contextmanager
     def write(self, name: str) -> Iterator[Sink]:
         path = self._path(name)
-        self._make(path.parent)
+        self._make_directory(path.parent)
         with _faults("write", path, FileExistsError):
             file = path.open("xb", buffering=0)
         try:
@@ -112,7 +112,7 @@ class LocalStorage:
         return {name: self.read(name) for name in names}
 
     def source(self, file: StoredFile) -> str:
-        """See `Storage.source`: the path. A file is read again only if it was modified since: 20 ns an event."""
+        """See `Storage.source`. The checksum takes 20 ns per event, and is cached until the file is modified."""
         path = self._path(file.name)
         with _faults("read", path, FileNotFoundError):
             stat = path.stat()
@@ -129,23 +129,23 @@ class LocalStorage:
     def list(self, *directories: str) -> list[str]:
         names = []
 
-        def stop(error: OSError) -> None:
+        def raise_unless_missing(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
                 raise error
 
         for top in map(self._path, directories):
             with _faults("list", top):
-                for place, inner, files in os.walk(top, onerror=stop):
-                    inner[:] = [each for each in inner if not each.startswith(".")]
-                    below = Path(place).relative_to(self.root)
-                    names += [(below / each).as_posix() for each in files if not each.startswith(".")]
+                for directory, subdirectories, files in os.walk(top, onerror=raise_unless_missing):
+                    subdirectories[:] = [name for name in subdirectories if not name.startswith(".")]
+                    relative = Path(directory).relative_to(self.root)
+                    names += [(relative / name).as_posix() for name in files if not name.startswith(".")]
         return sorted(names)
 
     def copy(self, sources: Mapping[str, str]) -> None:
         """See `Storage.copy`: the file gets another hard link."""
         paths = {self._path(name): self._path(source) for name, source in sources.items()}
         for path, source in paths.items():
-            self._make(path.parent)
+            self._make_directory(path.parent)
             with suppress(FileNotFoundError):
                 _link(source, path)
         for directory in {path.parent for path in paths}:
@@ -163,12 +163,12 @@ class LocalStorage:
     def _path(self, name: str) -> Path:
         return self.root / checked(name)
 
-    def _make(self, directory: Path) -> None:
-        """Create the directory and those above it, each durably."""
+    def _make_directory(self, directory: Path) -> None:
+        """Create the directory and its parents durably."""
         with _faults("make", directory):
             if directory.is_dir():
                 return
-            self._make(directory.parent)
+            self._make_directory(directory.parent)
             directory.mkdir(exist_ok=True)
         self._sync(directory.parent)
 
@@ -182,11 +182,11 @@ class LocalStorage:
 
 
 @contextmanager
-def _faults(verb: str, path: Path, *passing: type[OSError]) -> Iterator[None]:
-    """Turn errors of the operating system into `StorageUnavailable`, except those of the types `passing`."""
+def _faults(verb: str, path: Path, *passthrough: type[OSError]) -> Iterator[None]:
+    """Turn errors of the operating system into `StorageUnavailable`, except for the `passthrough` types."""
     try:
         yield
-    except passing:
+    except passthrough:
         raise
     except OSError as error:
         remedy = _REMEDIES.get(error.errno or 0, "fix it and start again")
@@ -195,8 +195,9 @@ def _faults(verb: str, path: Path, *passing: type[OSError]) -> Iterator[None]:
 
 @lru_cache(maxsize=100_000)
 def _checksum(path: Path, _modified: int) -> int:
-    """Return the CRC-32 of a file as it was at that time."""
-    crc32, piece = 0, memoryview(bytearray(_PIECE_BYTES))
+    """Return the CRC-32 of a file. The modification time is only part of the cache key."""
+    crc32 = 0
+    piece = memoryview(bytearray(_PIECE_BYTES))
     with path.open("rb", buffering=0) as file:
         while count := file.readinto(piece):
             crc32 = zlib_ng.crc32(piece[:count], crc32)
@@ -216,9 +217,9 @@ def _fsync(handle: int, path: Path) -> None:
 
 
 def _link(temporary: Path, path: Path) -> bool:
-    """Give the file another name unless that exists; return whether it has it. Raises `FileNotFoundError`.
+    """Create a hard link unless `path` exists, and return whether the file is linked. Raises `FileNotFoundError`.
 
-    After a lost answer a network file system may report the name that it has just created; the link count shows that.
+    After a lost reply, a network file system may report that its own new link already exists. The link count shows it.
     """
     try:
         os.link(temporary, path)

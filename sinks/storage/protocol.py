@@ -1,4 +1,4 @@
-"""The protocol of storages, and what all of them share."""
+"""The `Storage` interface, and the code that its implementations share."""
 
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing_extensions import Buffer
 
 WAY_OUT: Final = "restore it from a backup of the lake, or start a new lake and replay the topics"
-"""What fixes a damaged file of the lake."""
+"""The fix that error messages give for a damaged file of the lake."""
 
 _THREADS: Final = 16  # each request to a bucket takes some 20 ms, however small it is
 
@@ -61,7 +61,7 @@ class Sink:
         return len(piece)
 
     def file(self, name: str, rows: int) -> StoredFile:
-        """Return what manifests keep of the file, once all of it is written."""
+        """Return the file's entry for a manifest. Call it after the last write."""
         return StoredFile(name=name, rows=rows, size=self.size, crc32=self.crc32)
 
     def tell(self) -> int:
@@ -78,9 +78,9 @@ class Storage(Protocol):
     """The files of one lake, shared by any number of workers and readers."""
 
     listing_s: float
-    """How long a reader may list a directory while files change, and see some changes but miss earlier ones.
+    """The seconds that a directory listing may take. Within them, it may see a change but miss an earlier change.
 
-    0 if names are listed in their order: then a reader that misses one sees no later name that came before it.
+    It is 0 if names are listed in sorted order: then a listing sees each name in a state no older than the name before.
     """
 
     def create_once(self, name: str, data: bytes) -> bool:
@@ -103,9 +103,9 @@ class Storage(Protocol):
         """Return the content. Raises `FileNotFoundError`."""
 
     def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
-        """Return by name the content of the last matching file of each directory below this one.
+        """Read the last matching file, by name, of each subdirectory. Return the contents by file name.
 
-        Raises `FileNotFoundError` if one is deleted meanwhile.
+        Raises `FileNotFoundError` if such a file is deleted meanwhile.
         """
 
     def source(self, file: StoredFile) -> str:
@@ -119,12 +119,12 @@ class Storage(Protocol):
         """Return whether the file exists."""
 
     def list(self, *directories: str) -> list[str]:
-        """Return the sorted names of all files below the directories; one that does not exist has none."""
+        """Return the sorted names of all files below the directories. A missing directory counts as empty."""
 
     def copy(self, sources: Mapping[str, str]) -> None:
-        """Give files other names as well: `sources` has the file of each new name.
+        """Copy files. `sources` maps each new name to the file that it copies.
 
-        Skips files that do not exist, and names that do: a name always has the same content.
+        Skips a copy if its source is missing, or if its new name exists: a name always has the same content.
         """
 
     def delete(self, *names: str) -> None:
@@ -158,19 +158,19 @@ def check_content(file: StoredFile, size: int, crc32: int) -> None:
 
 
 def parallel(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:
-    """Return what the function returns for each item, in their order, calling it for several at the same time."""
-    waiting = [*items]
-    if len(waiting) <= 1:
-        return [*map(function, waiting)]
-    with ThreadPoolExecutor(min(len(waiting), _THREADS)) as pool:
-        return [*pool.map(function, waiting)]
+    """Call the function for all items in a thread pool, and return the results in order."""
+    arguments = [*items]
+    if len(arguments) <= 1:
+        return [*map(function, arguments)]
+    with ThreadPoolExecutor(min(len(arguments), _THREADS)) as pool:
+        return [*pool.map(function, arguments)]
 
 
 def one_line(error: Exception) -> str:
-    """Return the code and the message of a store, or else the message of its client.
+    """Reduce an error to one line: the store's error code and message, or else the client's message.
 
     Clients quote whole documents, and add colour codes.
     """
     text = _COLOUR.sub("", str(error)).partition("Debug source:")[0]
-    found = _ERROR.search(text)
-    return " ".join((": ".join(found.groups()) if found else text).split()).rstrip(".:")
+    match = _ERROR.search(text)
+    return " ".join((": ".join(match.groups()) if match else text).split()).rstrip(".:")

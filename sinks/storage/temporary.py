@@ -13,7 +13,7 @@ from typing import Final
 from contracts.errors import TemporaryFilesFailed
 
 _PREFIX: Final = "evidence-cache-"
-"""Begins the name of a directory; the ID of its process follows."""
+"""The prefix of a temporary directory's name. The process ID follows it."""
 
 _lock = threading.Lock()
 _directories: dict[tuple[int, str], Path] = {}  # by process ID and TMPDIR
@@ -39,7 +39,7 @@ def temporary_faults() -> Iterator[None]:
 
 
 @atexit.register
-def _delete_own() -> None:
+def _delete_at_exit() -> None:
     for (process, _), directory in [*_directories.items()]:
         if process == os.getpid():
             shutil.rmtree(directory, ignore_errors=True)
@@ -49,11 +49,11 @@ def _delete_leftovers() -> None:
     """Delete the directories of processes that were killed. In a container, the next process has the same ID."""
     for directory in Path(gettempdir()).glob(f"{_PREFIX}*-*"):
         owner = directory.name.removeprefix(_PREFIX).partition("-")[0]
-        if owner.isdecimal() and (owner == str(os.getpid()) or not _runs(int(owner))):
+        if owner.isdecimal() and (owner == str(os.getpid()) or not _is_running(int(owner))):
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def _runs(process: int) -> bool:
+def _is_running(process: int) -> bool:
     try:
         os.kill(process, 0)
     except ProcessLookupError:
