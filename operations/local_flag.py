@@ -12,12 +12,12 @@ from sinks.storage import open_storage
 
 
 class LocalFlagFile(NamedTuple):
-    """What to make of the local flag file."""
+    """The result of comparing the local flag file with the lake's."""
 
     newer: Contract | None = None
     """The file, if it is newer than the lake's."""
     note: str | None = None
-    """Which of the two is used, if they differ."""
+    """Tells the user which file is used, if the two differ."""
 
 
 def local_flag_file(directory: Path, lake: str | Path, flag_key: str) -> LocalFlagFile:

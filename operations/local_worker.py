@@ -29,7 +29,7 @@ from sinks.maintenance.tombstones import Tombstones
 from sinks.storage import Storage
 
 NO_TOPIC: Final = TopicOffsets("local-import", 1, {0: 0}, {0: 0})
-"""Stands for each topic in the manifests; by its ID, a lake is known to be written without Kafka."""
+"""The placeholder for each topic in the manifests. Its ID marks a lake as written without Kafka."""
 
 
 def _new_id() -> str:
@@ -38,24 +38,25 @@ def _new_id() -> str:
 
 @dataclass
 class LocalWorker:
-    """Continues the lake in `storage`, or begins it. Call `use` before `read`; the lake must have those contracts."""
+    """Continues or creates the lake in `storage`. Call `use` before `read`, with contracts that the lake has stored."""
 
     storage: Storage
     settings: Settings
-    """Only its limits, times and names count."""
+    """Only its limits, times and names are used."""
     clock: Callable[[], int] = Clock().now
     new_id: Callable[[], str] = _new_id
     send: Callable[[OutgoingRecord], None] = lambda _: None
     """Gets each dead letter, and each copy of a misplaced record."""
     first: Manifest | None = None
-    """Names the partition and its topics, and is where it begins. By default, the lake has only one partition."""
+    """The initial manifest, which names the partition and its topics. By default, the lake has only one partition."""
     decode_bytes: int = 0
     """How many bytes of records may wait to be decoded."""
     mono: int = 0
     """The monotonic time in µs, by which topics become idle. It stands still unless the caller advances it."""
 
     def __post_init__(self) -> None:
-        storage, settings = self.storage, self.settings
+        storage = self.storage
+        settings = self.settings
         first = self.first or self._only_partition()
         release = first.pipeline_version
         self.base = take_over(storage, first.partition, version=release, clock=self.clock, new_id=self.new_id) or first

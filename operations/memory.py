@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def without_collector() -> Iterator[None]:
-    """Disable the garbage collector, which would scan rows or imported modules again and again, and find nothing."""
+    """Disable the garbage collector, which would repeatedly scan rows or imported modules without freeing any."""
     enabled = gc.isenabled()
     gc.disable()
     try:

@@ -36,8 +36,11 @@ from unit_metrics.views import query_tables
 TIMEOUT_S: Final = 5.0
 """How long to wait for the brokers."""
 
-_CHECKPOINT_BYTES: Final = 100_000_000
-"""A disk with less free space counts as full, unless that is over 1% of it. A failed checkpoint deletes its files."""
+_MIN_FREE_BYTES: Final = 100_000_000
+"""A disk counts as full if it has less than this, and less than 1%, free.
+
+Free space rarely stays at zero, because a failed checkpoint deletes its files.
+"""
 
 _REFUSED: Final = """
     SELECT flag_key, reason, count(*) AS records
@@ -50,7 +53,7 @@ _REFUSED: Final = """
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """One partition."""
+    """The progress of one partition."""
 
     number: int
     state: Literal["moves", "stuck", "new"]
@@ -73,7 +76,7 @@ class RefusedCount:
     flag: str | None
     """None if the records name no flag."""
     owner: str | None
-    """By the flag file."""
+    """The owner that the flag file names."""
     reason: str
     records: int
 
@@ -115,7 +118,7 @@ class Status:
     totals: Mapping[str, int]
     """Offsets by their fate, since the lake began."""
     harm: Sequence[Harm] = ()
-    """Before missing telemetry, and each with the newest first."""
+    """Severe signals first, then warnings such as missing telemetry. Within both groups, the newest first."""
     reachable: bool = True
     """Whether a broker answers."""
     rules: Sequence[RuleProgress] = ()
@@ -123,14 +126,14 @@ class Status:
     sources: Sequence[SourceProgress] = ()
     """How far `evidence relay` has read each of its topics."""
     relay_dead_letters: int = 0
-    """Those that wait for `evidence relay --retry`."""
+    """The number of dead letters that wait for `evidence relay --retry`."""
     relay_unknown: str = ""
-    """The missing permission by which the state of relays is not known in full."""
+    """The permission error, if any, that hides part of the relays' state."""
 
     @property
     def fine(self) -> bool:
         """Whether nothing blocks the pipeline, and no release does harm."""
-        return not self.problems and all(each.severity != "severe" for each in self.harm)
+        return not self.problems and all(signal.severity != "severe" for signal in self.harm)
 
 
 def look(settings: Settings, now: int) -> Status:
@@ -139,9 +142,12 @@ def look(settings: Settings, now: int) -> Status:
     lake_id = read_lake(storage)
     manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
     names = [name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)]
-    unreachable, topics = list[Blocker](), dict[str, TopicOffsets]()
+
+    unreachable: list[Blocker] = []
+    topics: dict[str, TopicOffsets] = {}
     relayed: Sequence[SourceProgress] = ()
-    relay_dead_letters, relay_unknown = 0, ""
+    relay_dead_letters = 0
+    relay_unknown = ""
     try:
         client = await_brokers(settings.librdkafka(), TIMEOUT_S)
         topics = offsets_of(client, names)
@@ -154,18 +160,21 @@ def look(settings: Settings, now: int) -> Status:
             relay_unknown = str(error)
     except KafkaUnavailable as error:
         text, _, fix = str(error).partition("; ")
-        unreachable, names = [Blocker(f"{text[0].upper()}{text[1:]}.", fix)], []
+        unreachable = [Blocker(f"{text[0].upper()}{text[1:]}.", fix)]
+        names = []
+
     try:
         flags = known_flags(settings.flags, storage)
     except SettingsError:  # this machine may have none
         flags = FlagFiles()
+
     sources = {name: topics[name] for name in settings.topics if name in topics}
     partitions = [*partition_states(manifests, sources, now, settings.checkpoint_interval)]
-    signals = [each for each in SignalStore(storage).all() if each.is_open(now)]
-    signals.sort(key=lambda each: (each.severity == "severe", each.time), reverse=True)
+    harm = _ongoing_harm(storage, now)
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
     has_all_topics = len(sources) == len(settings.topics)
     worker_problems = known_start_problems(settings, storage, sources, flags.contracts) if has_all_topics else ()
+
     damage = []
     try:
         refused = _count_refused(settings.lake, now - HOUR)
@@ -173,6 +182,8 @@ def look(settings: Settings, now: int) -> Status:
         text, _, fix = str(error).partition("; ")
         damage.append(Blocker(f"{text}.", fix))
         refused = []
+
+    totals = sum((Counter(manifest.totals) for manifest in manifests.values()), Counter[str]())
     return Status(
         now=now,
         lake=settings.lake,
@@ -188,17 +199,23 @@ def look(settings: Settings, now: int) -> Status:
             *blockers(worker_problems, names, topics, partitions, flags.wrong, now),
             *relay_blockers(relayed, now),
         ],
-        totals=dict(sorted(sum((Counter(each.totals) for each in manifests.values()), Counter[str]()).items())),
-        harm=[
-            Harm(each.id, each.flag_key, each.rule, each.variation, each.severity, each.time, each.summary)
-            for each in signals
-        ],
+        totals=dict(sorted(totals.items())),
+        harm=harm,
         reachable=not unreachable,
         rules=_rule_progress(storage, flags.contracts),
         sources=relayed,
         relay_dead_letters=relay_dead_letters,
         relay_unknown=relay_unknown,
     )
+
+
+def _ongoing_harm(storage: Storage, now: int) -> list[Harm]:
+    signals = [signal for signal in SignalStore(storage).all() if signal.is_open(now)]
+    signals.sort(key=lambda signal: (signal.severity == "severe", signal.time), reverse=True)
+    return [
+        Harm(signal.id, signal.flag_key, signal.rule, signal.variation, signal.severity, signal.time, signal.summary)
+        for signal in signals
+    ]
 
 
 def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
@@ -208,11 +225,11 @@ def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
 
 def _rule_progress(storage: Storage, contracts: Iterable[Contract]) -> list[RuleProgress]:
     """Return the recorded progress, with the rules of these flags that no worker has evaluated yet."""
-    progress = {(each.flag, each.rules): each for each in read_progress(storage)}
+    progress = {(recorded.flag, recorded.rules): recorded for recorded in read_progress(storage)}
     for contract in contracts:
         for rules in kinds_of_rules(contract):
             progress.setdefault((contract.flag_key, rules), RuleProgress(contract.flag_key, rules, None))
-    return [each for _, each in sorted(progress.items())]
+    return [progress[key] for key in sorted(progress)]
 
 
 def partition_states(
@@ -221,19 +238,16 @@ def partition_states(
     """Yield the state of each partition of the lake and of the topics, as far as these are known."""
     for number in sorted(manifests.keys() | {number for topic in topics.values() for number in topic.end}):
         manifest = manifests.get(number)
-        read = {mark.name: mark for mark in manifest.topics.values()} if manifest else {}
-        lag = {
-            name: max(topic.end[number] - (read[name].next_offset if name in read else topic.first[number]), 0)
-            for name, topic in topics.items()
-            if number in topic.end and (name not in read or read[name].is_topic(topic.topic_id))
-        }
+        lag = _consumer_lag(number, manifest, topics)
         if manifest is None:
             yield PartitionStatus(number, "new", lag)
             continue
-        is_late = now - manifest.committed_at > overdue_after(checkpoint_interval)
+
+        is_overdue = now - manifest.committed_at > overdue_after(checkpoint_interval)
+        is_stuck = is_overdue and any(lag.values())
         yield PartitionStatus(
             number=number,
-            state="stuck" if is_late and any(lag.values()) else "moves",
+            state="stuck" if is_stuck else "moves",
             lag=lag,
             checkpoint=manifest.seq,
             committed_at=manifest.committed_at,
@@ -244,6 +258,18 @@ def partition_states(
         )
 
 
+def _consumer_lag(partition: int, manifest: Manifest | None, topics: Mapping[str, TopicOffsets]) -> dict[str, int]:
+    """Return a partition's unread offsets by topic. Recreated topics are left out."""
+    committed = {state.name: state for state in manifest.topics.values()} if manifest else {}
+    lag = {}
+    for name, topic in topics.items():
+        state = committed.get(name)
+        if partition in topic.end and (state is None or state.is_topic(topic.topic_id)):
+            next_offset = topic.first[partition] if state is None else state.next_offset
+            lag[name] = max(topic.end[partition] - next_offset, 0)
+    return lag
+
+
 def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     worker_problems: Iterable[EvidenceError],
     names: Iterable[str],
@@ -252,18 +278,18 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     wrong_files: Iterable[ContractError],
     now: int,
 ) -> Iterator[Blocker]:
-    """Yield what blocks the pipeline. `names` are the topics that must exist, `topics` those that do."""
+    """Yield what blocks the pipeline. `names` are the required topics, and `topics` the existing topics."""
     for problem in worker_problems:
         text, _, fix = str(problem).partition("; ")
         yield Blocker(f"Workers cannot start: {text}.", fix)
     for name in names:
         if name not in topics:
             yield Blocker(f"The topic {name} does not exist.", "evidence topics create")
-    stuck = [each for each in partitions if each.state == "stuck"]
+    stuck = [partition for partition in partitions if partition.state == "stuck"]
     if stuck:
-        waiting = sum(sum(each.lag.values()) for each in stuck)
-        oldest = max(now - (each.committed_at or now) for each in stuck)
-        numbers = ", ".join(str(each.number) for each in stuck)
+        waiting = sum(sum(partition.lag.values()) for partition in stuck)
+        oldest = max(now - (partition.committed_at or now) for partition in stuck)
+        numbers = ", ".join(str(partition.number) for partition in stuck)
         text = f"Partition {numbers}: {waiting:,} records wait, and the last checkpoint was {duration(oldest)} ago."
         yield Blocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
@@ -272,18 +298,18 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
 
 
 def disk_blockers(lake: str) -> Iterator[Blocker]:
-    """Yield the disk of a lake that is a directory, if a checkpoint would not fit on it."""
+    """Yield a blocker if the lake is on a local disk that is too full for a checkpoint."""
     try:
         usage = shutil.disk_usage(lake)
     except OSError:  # a bucket
         return
-    if usage.free < min(_CHECKPOINT_BYTES, usage.total // 100):
+    if usage.free < min(_MIN_FREE_BYTES, usage.total // 100):
         text = f"The lake's disk is full: {usage.free / 1e6:,.0f} of {usage.total / 1e6:,.0f} MB are free."
         yield Blocker(f"{text} Records wait in Kafka.", "free space on that disk, or enlarge it; workers then continue")
 
 
 def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[Blocker]:
-    """Yield the source topics in which the relay is behind or paused."""
+    """Yield a blocker for each source topic in which the relay is behind or paused."""
     for source in sources:
         if not source.is_behind(now) and not source.trouble:
             continue

@@ -153,7 +153,9 @@ def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | No
     later_fields = {name for event in after for name in event.values}
     appeared = later_fields.difference(*(event.values for event in before))
     instead = f"; since then they have {', '.join(sorted(appeared)[:_MAX_SHOWN])}" if appeared else ""
-    return f"none of the last {len(after):,} {after[0].name} has {field}, which {share:.0%} had until {since} UTC{instead}"
+    return (
+        f"none of the last {len(after):,} {after[0].name} has {field}, which {share:.0%} had until {since} UTC{instead}"
+    )
 
 
 def _check_field_balance(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:

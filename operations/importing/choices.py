@@ -1,4 +1,4 @@
-"""What the user has said about a table, and the questions that are still open. Each answer is a change of options."""
+"""The user's options for reading a table, and the questions that are still open. An answer adds options."""
 
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,10 +12,10 @@ from unit_metrics.files.cells import DateOrder
 
 ColumnRole = Literal["unit", "variation", "time", "model", "failed"]
 PerUnit = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
-"""How several values of one unit become one."""
+"""How several values of one unit are aggregated."""
 
-_MOST_COMMANDS: Final = 4
-_WORDS: Final = {"true": True, "false": False, "null": None}
+_MAX_COMMANDS: Final = 4
+_LITERALS: Final = {"true": True, "false": False, "null": None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,21 +60,21 @@ class Choices:
     rows_are_units: bool = False
     control: str | None = None
     metrics: tuple[MetricChoice, ...] = ()
-    """The first one is primary."""
+    """The first metric is the primary metric."""
     attributes: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
     where: tuple[tuple[str, str], ...] = ()
-    """Columns and values. A row must have one of the values of each column, or none if `!` follows its name."""
+    """Pairs of column and value. A row must have one of each column's values, or none if the name ends in `!`."""
     dates: DateOrder | None = None
     source: str | None = None
-    """A source file that maps the rows to events, in place of all that concerns columns."""
+    """A source file that maps the rows to events. It replaces all options about columns."""
     single_look: bool = False
     """Whether the test is over, and its end did not depend on its figures."""
 
     def conditions(self) -> list[Condition]:
         values: dict[str, list[object]] = {}
         for column, text in self.where:
-            values.setdefault(column, []).append(_WORDS.get(text, text))
+            values.setdefault(column, []).append(_LITERALS.get(text, text))
         return [
             Condition.of(column.removesuffix("!"), {"not": listed} if column.endswith("!") else listed)
             for column, listed in values.items()
@@ -101,7 +101,7 @@ class Choices:
             yield "--single-look"
 
     def answered(self, answer: "Answer") -> Self:
-        """Return the options with an answer. Naming one metric leaves out all others, so `answer` brings those too."""
+        """Return the options with an answer added."""
         change = answer.change
         metrics = {metric.field: metric for metric in self.metrics or answer.assumed_metrics}
         for metric in change.metrics:
@@ -109,14 +109,17 @@ class Choices:
             metrics[metric.field] = replace(
                 metric, goal=metric.goal or before.goal, aggregate=metric.aggregate or before.aggregate
             )
-        is_changed = bool(change.metrics or self.metrics)
+
+        # Naming any metric excludes all unnamed columns, so the assumed metrics must then be named too.
+        named_metrics = metrics.values() if change.metrics or self.metrics else ()
         taken = {*change.ignored, *change.columns.values()}
+        remaining_metrics = tuple(metric for metric in named_metrics if metric.column not in taken)
         return replace(
             self,
             columns={**self.columns, **change.columns},
             rows_are_units=self.rows_are_units or change.rows_are_units,
             control=change.control or self.control,
-            metrics=tuple(metric for metric in metrics.values() if is_changed and metric.column not in taken),
+            metrics=remaining_metrics,
             attributes=self.attributes + change.attributes,
             ignored=self.ignored + change.ignored,
             where=self.where + change.where,
@@ -134,14 +137,14 @@ class Answer(NamedTuple):
 
 
 class Question(NamedTuple):
-    """Something that the data does not settle."""
+    """A question for the user, which the data cannot answer."""
 
     text: str
     answers: Sequence[Answer]
     severity: Literal["unused", "open", "unfit"] = "open"
-    """`unused` holds back "Expand", and `open` any recommendation. With `unfit`, even figures would mislead."""
+    """`unused` blocks "Expand", and `open` blocks any recommendation. `unfit` blocks the import."""
     takes_several: bool = False
-    """Whether several answers may hold. Its text then says how to give them."""
+    """Whether the user may give several answers. The question's text then says how."""
 
     def __str__(self) -> str:
         if self.takes_several:
@@ -150,13 +153,13 @@ class Question(NamedTuple):
 
 
 def settling_choices(choices: Choices, questions: Sequence[Question]) -> list[Choices]:
-    """Return the options for each answer to the first question. To answer further ones would be a guess."""
+    """Return the options for each answer to the first question. Answering further questions would be a guess."""
     answers = next((question.answers for question in questions if question.answers), ())
-    return [choices.answered(answer) for answer in answers[:_MOST_COMMANDS]]
+    return [choices.answered(answer) for answer in answers[:_MAX_COMMANDS]]
 
 
 def combine(answers: Sequence[Answer]) -> Answer:
-    """Return one answer for several that each name a metric."""
+    """Merge answers that each name a metric into one answer."""
     named = tuple(metric for answer in answers for metric in answer.change.metrics)
     return Answer(Choices(metrics=named), [*named, *answers[0].assumed_metrics])
 

@@ -1,4 +1,4 @@
-"""Finds what the columns of a table mean: as the user names them, or else by their names and values."""
+"""Finds the role of each column of a table: from the user's options, or else from its name and values."""
 
 import re
 from collections import Counter
@@ -21,7 +21,7 @@ from unit_metrics.query.conditions import is_among
 
 MOST_VARIATIONS: Final = 20
 
-_SAMPLE: Final = 1_000
+_SAMPLE_ROWS: Final = 1_000
 _FILE_NAME: Final = r"regexp_replace(parse_filename(file), '\.\w+(\.gz|\.zst)?$', '')"
 
 
@@ -30,7 +30,7 @@ class Number(NamedTuple):
 
     reading: Reading
     goal: Goal | None = None
-    """The one that its words settle, as `PASS` and `FAIL` do."""
+    """The goal that its values imply, as `PASS` and `FAIL` do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class TableLayout:
     numbers: Mapping[str, Number]
     """By their name in outcomes."""
     ignored: Collection[Column]
-    """Those that the user has dismissed."""
+    """The columns that the user has told the import to ignore."""
     questions: Sequence[Question]
 
     def value(self, role: ColumnRole, otherwise: str = "NULL") -> str:
@@ -56,27 +56,27 @@ class TableLayout:
 
     @property
     def others(self) -> list[Column]:
-        """The columns that have no role, and were not dismissed."""
+        """The columns that have no role, and are not ignored."""
         taken = {*self.ignored, *(reading.column for reading in self.roles.values())}
         return [column for column in self.sheet.columns if column not in taken]
 
-    def variation_counts(self, most: int) -> Counter[str]:
-        """Count the rows of the most frequent names, among those with a unit and a time: a row of totals has none."""
+    def variation_counts(self, limit: int) -> Counter[str]:
+        """Count rows by variation name, up to `limit` names. Skips rows without a unit or a time, such as totals."""
         cells = [reading.column.cell for role, reading in self.roles.items() if role in {"unit", "time"}]
         is_complete = " AND ".join(f"{cell} IS NOT NULL" for cell in ("name", *cells))
-        clauses = f"WHERE {is_complete} GROUP BY name ORDER BY count(*) DESC, name LIMIT {most}"
+        clauses = f"WHERE {is_complete} GROUP BY name ORDER BY count(*) DESC, name LIMIT {limit}"
         return Counter(dict(self.sheet.select(f"{self.variation} AS name, count(*)", clauses)))
 
 
 def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variations: Collection[str]) -> TableLayout:
     """Interpret a table. An existing flag file gives `fields`, which must be numbers, and `variations`."""
-    sheet = _filtered(sheet, choices.conditions())
+    sheet = _filter_rows(sheet, choices.conditions())
     ignored = {column for column in sheet.columns if snake_case(column.title) in map(snake_case, choices.ignored)}
     ignored.update(sheet.column(condition.field) for condition in choices.conditions())
     reserved = ignored | {sheet.column(metric.column) for metric in choices.metrics}
     columns = {role: sheet.column(title) for role, title in choices.columns.items()}
 
-    def free(role: ColumnRole) -> list[Column]:
+    def available_for(role: ColumnRole) -> list[Column]:
         taken = [column for other, column in columns.items() if {role, other} != {"model", "variation"}]
         return [column for column in sheet.columns if column not in reserved and column not in taken]
 
@@ -85,12 +85,12 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
         if role in columns or (role == "unit" and choices.rows_are_units):
             continue
         if role == "variation":
-            candidates, is_certain = _variation_columns(sheet, free(role), choices.control, variations)
+            candidates, is_certain = _variation_columns(sheet, available_for(role), choices.control, variations)
             if candidates and not is_certain:
                 answers = [Answer(Choices({role: column.title})) for column in candidates]
                 questions.append(Question(f"Is {cite(candidates[0].title)} the variation that was assigned?", answers))
         else:
-            candidates = [*_role_columns(sheet, free(role), role)]
+            candidates = [*_role_columns(sheet, available_for(role), role)]
         if role == "time":
             questions += _time_question(candidates)
         if candidates:
@@ -98,7 +98,7 @@ def find_layout(sheet: Sheet, choices: Choices, fields: Collection[str], variati
 
     roles = {role: _read_role(sheet, column, role, choices) for role, column in columns.items()}
     others = [column for column in sheet.columns if column not in ignored and column not in columns.values()]
-    return TableLayout(sheet, roles, dict(_numbers(sheet, others, choices.metrics, fields)), ignored, questions)
+    return TableLayout(sheet, roles, dict(_numeric_columns(sheet, others, choices.metrics, fields)), ignored, questions)
 
 
 def read_number(sheet: Sheet, title: str) -> Reading:
@@ -108,46 +108,44 @@ def read_number(sheet: Sheet, title: str) -> Reading:
     return sheet.read(title, words.reading.meaning if words else NUMBER)
 
 
-def frequent_values(sheet: Sheet, column: Column, most: int) -> list[str]:
-    clauses = f"WHERE value IS NOT NULL GROUP BY value ORDER BY count(*) DESC, value LIMIT {most}"
+def frequent_values(sheet: Sheet, column: Column, limit: int) -> list[str]:
+    clauses = f"WHERE value IS NOT NULL GROUP BY value ORDER BY count(*) DESC, value LIMIT {limit}"
     return [value for (value,) in sheet.select(f"{column.text} AS value", clauses)]
 
 
 def _time_question(candidates: Sequence[Column]) -> Iterator[Question]:
-    """Ask which of several times is that of the test, unless only the first one's name says so."""
+    """Ask which of several time columns to use, unless only the first column has a clear name, such as `timestamp`."""
     distinct = [*dict.fromkeys(candidates)]
-    if len(distinct) > 1 and _named(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
+    if len(distinct) > 1 and _columns_matching(distinct, names.CERTAIN_ROLES["time"][:1]) != distinct[:1]:
         answers = [Answer(Choices({"time": column.title})) for column in distinct]
         yield Question("Which column says when a row happened in the test?", answers)
 
 
-def _filtered(sheet: Sheet, conditions: Sequence[Condition]) -> Sheet:
+def _filter_rows(sheet: Sheet, conditions: Sequence[Condition]) -> Sheet:
     if not conditions:
         return sheet
     is_wanted = " AND ".join(f"({is_among(sheet.column(condition.field).text, condition)})" for condition in conditions)
     return replace(sheet, rows=f"(FROM {sheet.rows} WHERE {is_wanted})")
 
 
-def _named(columns: Iterable[Column], patterns: Iterable[str]) -> list[Column]:
+def _columns_matching(columns: Iterable[Column], patterns: Iterable[str]) -> list[Column]:
     return [column for pattern in patterns for column in columns if re.fullmatch(pattern, own_name(column.title))]
 
 
 def _role_columns(sheet: Sheet, columns: Sequence[Column], role: ColumnRole) -> Iterator[Column]:
     """Yield the columns that have a role's name, and values that fit it."""
-    for column in _named(columns, names.CERTAIN_ROLES[role]):
+    for column in _columns_matching(columns, names.CERTAIN_ROLES[role]):
         name = own_name(column.title)
         if role == "time" and name.endswith(("time", "day", "hour", "week")):  # it may be a duration or a weekday
-            is_fit = _mostly_fits(sheet, column, TIME) or not (
-                name.endswith(("hour", "week")) or _mostly_fits(sheet, column, NUMBER)
-            )
-        else:  # `error` may be the size of one
-            is_fit = role != "failed" or not _mostly(
-                sheet, column, rf"regexp_full_match({column.text}, '-?\d*\.\d*[1-9]\d*')"
-            )
+            is_period = name.endswith(("hour", "week"))
+            is_fit = _mostly_fits(sheet, column, TIME) or not (is_period or _mostly_fits(sheet, column, NUMBER))
+        else:  # a column `error` with fractions is a measurement, not a failure
+            is_fraction = rf"regexp_full_match({column.text}, '-?\d*\.\d*[1-9]\d*')"
+            is_fit = role != "failed" or not _holds_for_most(sheet, column, is_fraction)
         if is_fit:
             yield column
 
-    for column in _named(columns, [names.STATUS.pattern]) if role == "failed" else ():
+    for column in _columns_matching(columns, [names.STATUS.pattern]) if role == "failed" else ():
         is_known = f"regexp_full_match(lower({_read_text(column).value}), '{names.NO_FAILURE}|{names.FAILURE}')"
         [(is_status,)] = sheet.select(f"bool_and({is_known}) AND bool_or(lower({column.text}) NOT IN ('0', '1'))")
         if is_status:
@@ -157,12 +155,12 @@ def _role_columns(sheet: Sheet, columns: Sequence[Column], role: ColumnRole) -> 
 def _variation_columns(
     sheet: Sheet, columns: Sequence[Column], control: str | None, variations: Collection[str]
 ) -> tuple[list[Column], bool]:
-    """Return the columns that may be the variation, the most likely first, and whether that one is certain."""
-    certain = _named(columns, names.CERTAIN_ROLES["variation"])
+    """Return the columns that may be the variation, the most likely first, and whether the first is certain."""
+    certain = _columns_matching(columns, names.CERTAIN_ROLES["variation"])
     if len(certain) == 1:
         return certain, True
 
-    candidates = certain or _named(columns, names.MAYBE_VARIATION)
+    candidates = certain or _columns_matching(columns, names.MAYBE_VARIATION)
     known = {*map(snake_case, filter(None, (control, "control", *variations)))}
     with_control = []
     for column in certain or columns:
@@ -171,15 +169,15 @@ def _variation_columns(
         if len(values) <= MOST_VARIATIONS and (is_named or (candidates == [column] and names.control_of(values))):
             with_control.append(column)
 
-    found = with_control or candidates
-    is_same = all(_are_equivalent(sheet, found[0], other) for other in found[1:])
-    return found, is_same and bool(with_control or certain or variations)
+    likely = with_control or candidates
+    is_same = all(_are_equivalent(sheet, likely[0], other) for other in likely[1:])
+    return likely, is_same and bool(with_control or certain or variations)
 
 
-def _are_equivalent(sheet: Sheet, one: Column, other: Column) -> bool:
+def _are_equivalent(sheet: Sheet, column: Column, other: Column) -> bool:
     """Return whether two columns split the rows alike, as an ID and a name do."""
     [counts] = sheet.select(
-        ", ".join(f"count(DISTINCT ({cells}))" for cells in (one.text, other.text, f"{one.text}, {other.text}"))
+        ", ".join(f"count(DISTINCT ({cells}))" for cells in (column.text, other.text, f"{column.text}, {other.text}"))
     )
     return len({*counts}) == 1
 
@@ -200,12 +198,12 @@ def _read_role(sheet: Sheet, column: Column, role: ColumnRole, choices: Choices)
 
 
 def _read_text(column: Column) -> Reading:
-    """Read 1.0 as 1, and a word such as `none` as itself."""
+    """Read a column as text. 1.0 becomes 1, and a word such as `none` is kept instead of becoming null."""
     [exact] = ID.notations(column.text, "VARCHAR").values()
     return Reading(column, ID, f"coalesce({exact}, {column.text})", 0)
 
 
-def _numbers(
+def _numeric_columns(
     sheet: Sheet, columns: Sequence[Column], metrics: Sequence[MetricChoice], fields: Collection[str]
 ) -> Iterator[tuple[str, Number]]:
     wanted = {snake_case(name) for name in (*fields, *(metric.column for metric in metrics if metric.value is None))}
@@ -250,10 +248,10 @@ def _read_words(sheet: Sheet, column: Column) -> Number | None:
 
 def _mostly_fits(sheet: Sheet, column: Column, meaning: Meaning) -> bool:
     notations = sheet.notations(column, meaning)
-    return bool(notations) and _mostly(sheet, column, f"coalesce({', '.join(notations.values())}) IS NOT NULL")
+    return bool(notations) and _holds_for_most(sheet, column, f"coalesce({', '.join(notations.values())}) IS NOT NULL")
 
 
-def _mostly(sheet: Sheet, column: Column, condition: str) -> bool:
-    sample = replace(sheet, rows=f"(FROM {sheet.rows} WHERE {column.cell} IS NOT NULL LIMIT {_SAMPLE})")
+def _holds_for_most(sheet: Sheet, column: Column, condition: str) -> bool:
+    sample = replace(sheet, rows=f"(FROM {sheet.rows} WHERE {column.cell} IS NOT NULL LIMIT {_SAMPLE_ROWS})")
     [(is_true,)] = sample.select(f"2 * count_if({condition}) > count(*)")
     return bool(is_true)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pipeline.runtime.kafka.producer import OutgoingRecord
 
 Batches = Iterable[tuple[Kind, pa.RecordBatch]]
-"""Events of one kind each, with the columns file, line, unit_id and value."""
+"""Batches of one kind of event, with the columns file, line, unit_id and value."""
 
 _PARTITIONS: Final = 12
 _RELOAD_S: Final = 12  # a worker finds a flag file within 5 s, and the others learn of it within 5 more
@@ -49,17 +49,17 @@ _EVENTS: Final = """
 
 
 class Topics:
-    """The configured Kafka topics. Workers recognise duplicates, and make dead letters of what they refuse."""
+    """The configured Kafka topics. Workers drop duplicates, and turn refused records into dead letters."""
 
     def __init__(self, settings: Settings) -> None:
         """Raise KafkaUnavailable now, before files are read."""
         self._settings = settings
-        self._exist = describe_topics(settings).keys() >= {*settings.topics}
+        self._topics_exist = describe_topics(settings).keys() >= {*settings.topics}
 
     def write(self, batches: Batches, book: ContractBook, reject: Reject) -> None:
-        """Publish with the current time as record time; Kafka would expire old ones at once."""
+        """Publish with the current time as record time, since Kafka would expire old records at once."""
         settings = self._settings
-        if not self._exist:
+        if not self._topics_exist:
             create_topics(settings, book, _PARTITIONS, replication=-1)
         elif self._is_new_to_workers(book):
             time.sleep(_RELOAD_S)
@@ -101,7 +101,7 @@ class LocalLake:
             return spool.drop_known(lake.sql(_EVENTS).to_arrow_reader(100_000))
 
     def flags_with(self, moments: pa.Table) -> set[str]:
-        """Return the flags that have an exposure with the unit_id and the time of one of these."""
+        """Return the flags that have an exposure with the same unit_id and time as a row of `moments`."""
         if self.is_empty:
             return set()
         with closing(connect(self._settings.lake)) as lake:
@@ -112,7 +112,7 @@ class LocalLake:
             return {flag for (flag,) in lake.sql(query).fetchall()}
 
     def write(self, batches: Batches, _book: ContractBook, reject: Reject) -> None:
-        """Store the events and close all windows. The tables `refused` and `unjoined` stand for dead letters."""
+        """Store the events and close all windows. Bad records go only to the tables `refused` and `unjoined`."""
         sent: list[OutgoingRecord] = []
         worker = LocalWorker(
             self.storage, self._settings.model_copy(update={"memory_limit": _CLOSE_BYTES}), send=sent.append
@@ -138,5 +138,5 @@ def _records(rows: pa.RecordBatch, first_offset: int) -> list[Record]:
     ]
 
 
-def _bad_row(rows: pa.RecordBatch, place: int, reason: str) -> BadRow:
-    return BadRow(rows["file"][place].as_py(), rows["line"][place].as_py(), reason)
+def _bad_row(rows: pa.RecordBatch, index: int, reason: str) -> BadRow:
+    return BadRow(rows["file"][index].as_py(), rows["line"][index].as_py(), reason)

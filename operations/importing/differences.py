@@ -1,4 +1,8 @@
-"""Tests whether a column differs between the variations. One that does, and that nothing reads, is not understood."""
+"""Tests whether a column differs between the variations. If an unused column differs, the import asks about it.
+
+Each measure of the column, such as its mean, gets a two-sided z-test with a Bonferroni correction. For example, four
+measures of two variations are each tested at 0.003 / 4, which takes a difference of 3.4 standard errors.
+"""
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
 import math
@@ -16,13 +20,13 @@ from unit_metrics.files.sheets import Column, Sheet
 from unit_metrics.files.text import cite
 
 CHANCE: Final = 0.003
-"""The probability that a column counts as differing although it does not: three standard errors."""
+"""The probability that a column is reported as differing although it does not: three standard errors."""
 
-_MOST_ROWS: Final = 200_000  # whose texts are compared; they show any difference that matters
+_MAX_ROWS: Final = 200_000  # texts are compared on a sample of this size, which shows any relevant difference
 
 
 class _Measure(NamedTuple):
-    """Something about a column that is compared."""
+    """A statistic of a column that is compared between the variations."""
 
     per_unit: str
     """An aggregate in SQL."""
@@ -30,7 +34,7 @@ class _Measure(NamedTuple):
     """Puts its mean into words; None if the figure would mean nothing to people."""
 
 
-class _Arm(NamedTuple):
+class _VariationMoments(NamedTuple):
     name: str
     units: float
     mean: float
@@ -38,7 +42,7 @@ class _Arm(NamedTuple):
 
 
 class Differences:
-    """Compares the columns of rows that have the further columns `unit` and `arm`. Each unit counts once."""
+    """Compares a table's columns between variations. It needs the columns `unit` and `arm`; each unit counts once."""
 
     def __init__(self, rows: Sheet) -> None:
         self._rows = rows
@@ -47,14 +51,14 @@ class Differences:
     def _sample(self) -> Sheet:
         rows = self._rows
         [(count,)] = rows.select("count(*)")
-        if count < _MOST_ROWS:
+        if count < _MAX_ROWS:
             return rows
-        return replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MOST_ROWS + 1} = 0)")
+        return replace(rows, rows=f"(FROM {rows.rows} WHERE hash(unit) % {count // _MAX_ROWS + 1} = 0)")
 
     def in_number(self, value: str) -> str | None:
         """Say how a number differs; None if that may be chance."""
         finite = f"CASE WHEN abs({value}) < 1e100 THEN {value} END"
-        return _describe(
+        return _describe_difference(
             self._rows,
             [
                 _Measure(f"avg({finite})", amount),
@@ -67,27 +71,29 @@ class Differences:
     def in_text(self, column: Column) -> str | None:
         """Say how any column differs; None if that may be chance."""
         if IDENTIFIER.fullmatch(own_name(column.title)):  # its values follow the order of the file
-            return _describe(self._sample, [_presence(column.text)])
+            return _describe_difference(self._sample, [_presence(column.text)])
 
         values = frequent_values(self._sample, column, MOST_VARIATIONS + 1)
         measures = [_share(column, value, is_category=len(values) <= MOST_VARIATIONS) for value in values]
         number = rf"try_cast(regexp_extract({column.text}, '\d{{1,15}}(\.\d+)?') AS DOUBLE)"
         length = _Measure(f"avg(length({column.text}))", lambda mean: f"{mean:,.1f} characters")
-        return _describe(self._sample, [*measures, _presence(column.text), length, _Measure(f"avg(asinh({number}))")])
+        return _describe_difference(
+            self._sample, [*measures, _presence(column.text), length, _Measure(f"avg(asinh({number}))")]
+        )
 
 
-def _describe(sheet: Sheet, measures: Sequence[_Measure]) -> str | None:
+def _describe_difference(sheet: Sheet, measures: Sequence[_Measure]) -> str | None:
     cells = ", ".join(f"{measure.per_unit} AS m{number}" for number, measure in enumerate(measures))
     units = replace(sheet, rows=f"(SELECT arm, {cells} FROM {sheet.rows} GROUP BY arm, unit)")
     figures = ", ".join(f"[count(m{n}), avg(m{n}), var_pop(m{n})]" for n in range(len(measures)))
     rows = units.select(f"arm, {figures}", "GROUP BY arm ORDER BY arm")
     tests = len(measures) * max(len(rows) - 1, 1)
-    limit = -NormalDist().inv_cdf(CHANCE / 2 / tests)
+    critical_z = -NormalDist().inv_cdf(CHANCE / 2 / tests)
 
     description = None
-    for place, measure in enumerate(measures, 1):
-        arms = [_Arm(row[0], *row[place]) for row in rows if row[place][0]]
-        if _greatest_deviation(arms) <= limit:
+    for index, measure in enumerate(measures, 1):
+        arms = [_VariationMoments(row[0], *row[index]) for row in rows if row[index][0]]
+        if _max_z_score(arms) <= critical_z:
             continue
         if measure.describe:
             return ", ".join(f"{measure.describe(arm.mean)} in {arm.name}" for arm in arms)
@@ -105,13 +111,13 @@ def _share(column: Column, value: str, *, is_category: bool) -> _Measure:
     return _Measure(per_unit, (lambda share: f"{share:.1%} {cite(value)}") if is_category else None)
 
 
-def _greatest_deviation(arms: Sequence[_Arm]) -> float:
-    """Return the greatest z-score of one variation's mean against that of all others."""
+def _max_z_score(arms: Sequence[_VariationMoments]) -> float:
+    """Return the greatest z-score of one variation's mean against the mean of all other variations."""
     if len(arms) <= 1:
         return 0.0
     units = sum(arm.units for arm in arms)
     mean = sum(arm.units * arm.mean for arm in arms) / units
     variance = sum(arm.units * (arm.variance + (arm.mean - mean) ** 2) for arm in arms) / units
-    if variance <= (1e-9 * mean) ** 2:  # only rounding
+    if variance <= (1e-9 * mean) ** 2:  # the values differ only by rounding
         return 0.0
     return max(abs(arm.mean - mean) / math.sqrt(variance * (1 / arm.units - 1 / units)) for arm in arms)

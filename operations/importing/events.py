@@ -1,6 +1,6 @@
-"""Reads events from JSON files, or makes them from the records of any file by a source file.
+"""Reads events from JSON files, or maps the records of any file to events with a source file.
 
-The bytes of events stay as they are, so one that was also published live counts once.
+The bytes of events stay as they are, so an event that was also published live counts once.
 """
 
 import zlib
@@ -30,8 +30,8 @@ from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile
 
-_LOOKED_AT: Final = 100  # objects, to tell events from plain rows
-_OF_EXPOSURES: Final = frozenset(name.lower() for name in EVENT_FIELDS["exposure"])
+_SNIFFED_OBJECTS: Final = 100  # read to distinguish events from plain rows
+_EXPOSURE_FIELDS: Final = frozenset(name.lower() for name in EVENT_FIELDS["exposure"])
 
 
 def has_events(file: DataFile) -> bool:
@@ -39,7 +39,7 @@ def has_events(file: DataFile) -> bool:
     if not is_json(file):
         return False
     with closing(read_objects(file, lambda _: None)) as rows:
-        return any(_letters(*row.fields) >= {"event", "unitid"} for row in islice(rows, _LOOKED_AT))
+        return any(_normalize_names(*row.fields) >= {"event", "unitid"} for row in islice(rows, _SNIFFED_OBJECTS))
 
 
 class EventReader:
@@ -61,10 +61,10 @@ class EventReader:
 
     def map(self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str) -> None:
         """Map records, given with their lines. Events without an ID get `prefix` and the line."""
-        self._spool.add(filter(None, self._mapped(file, records, mapping, prefix)))
+        self._spool.add(filter(None, self._map_records(file, records, mapping, prefix)))
 
     def profiles(self) -> dict[str, Profile]:
-        """Return the profile of each flag that events name. Outcomes without a flag count for all of them."""
+        """Return the profile of each flag that events name. Outcomes without a flag count for every flag."""
         flag_of = {experiment: flag for flag, experiment in self._profiles if flag and experiment} | self._flag_of
         merged: dict[str, Profile] = defaultdict(Profile)
         unflagged = self._profiles.get((None, None), Profile())
@@ -75,13 +75,13 @@ class EventReader:
                 profile.variations += part.variations
                 profile.experiment_key = experiment or profile.experiment_key
                 profile.span = self._spool.longest_span()
-                for (event, name), found in (*part.fields.items(), *unflagged.fields.items()):
+                for (event, name), field_profile in (*part.fields.items(), *unflagged.fields.items()):
                     repeats = event in repeated
                     known = profile.fields.setdefault((event, name), FieldProfile(repeats=repeats, varies=repeats))
-                    known.is_binary &= found.is_binary
+                    known.is_binary &= field_profile.is_binary
         return merged
 
-    def _mapped(
+    def _map_records(
         self, file: str, records: Iterable[tuple[int, Fields]], mapping: SourceMapping, prefix: str
     ) -> Iterator[Spooled | None]:
         latest = to_datetime(EARLIEST)
@@ -91,11 +91,12 @@ class EventReader:
                 self._skip(SkippedRow(BadRow(file, line, problem)), None)
             for event in events:
                 mark_unreadable(event)
-                kind, fields = event.kind, event.fields
+                kind = event.kind
+                fields = event.fields
                 if DELETED in fields:  # its time does not matter, and often is not known
                     fields["timestamp"] = latest
                 latest = max(latest, fields["timestamp"])
-                if not fields["timestamp"].timestamp():  # a file's rows have no time of their own
+                if not fields["timestamp"].timestamp():  # unlike Kafka records, rows have no fallback time
                     del fields["timestamp"]
                 value = msgspec.json.encode(fields)
                 yield self._accept(file, line, kind, msgspec.json.decode(value), value)
@@ -139,15 +140,15 @@ def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:
     return event
 
 
-def _letters(*fields: str) -> set[str]:
+def _normalize_names(*fields: str) -> set[str]:
     return {name.replace("_", "").lower() for name in fields}
 
 
 @lru_cache(maxsize=1024)
 def _kind_of(*fields: str) -> Kind:
-    names = _letters(*fields)
+    names = _normalize_names(*fields)
     if "guardrail" in names:
         return "guardrail"
     if "modelroute" in names and ("assignmentunit" in names or "promptversion" in names):
         return "exposure"
-    return "exposure" if "assignmentunit" in names and names <= _OF_EXPOSURES else "outcome"
+    return "exposure" if "assignmentunit" in names and names <= _EXPOSURE_FIELDS else "outcome"

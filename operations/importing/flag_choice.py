@@ -1,4 +1,4 @@
-"""Chooses the flag of tables that name none. They join an existing flag only if something shows that they belong."""
+"""Chooses a flag for tables that name no flag. They join an existing flag only with evidence that they belong to it."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,18 +21,18 @@ from operations.importing.tables import TableImport
 from sinks.imports import ImportRecord
 from unit_metrics.files.sheets import Sheet
 
-_SAMPLE: Final = 10_000  # rows that are looked for in the lake
+_SAMPLE_ROWS: Final = 10_000  # rows that are looked for in the lake
 
 
 @dataclass(frozen=True, slots=True)
 class FlagChoice:
-    """The flags that exist."""
+    """Chooses among the existing flags, or names a new flag."""
 
     book: ContractBook
     directory: Path
     lake: LocalLake | None
     same_content: Sequence[ImportRecord]
-    """Earlier imports of these very files."""
+    """Earlier imports of files with the same content."""
 
     def file_of(self, flag_key: str) -> Path:
         """Return where a flag's starter file goes."""
@@ -44,17 +44,15 @@ class FlagChoice:
         return file
 
     def for_tables(self, sheets: Sequence[Sheet], choices: Choices, started: Sequence[Contract]) -> str:
-        """Return the key of an existing flag, or a new one from the file's name. `started` come with this import."""
+        """Return an existing flag's key, or a new key from the file name. `started` are this import's new flags."""
         for record in reversed(self.same_content):
             if record.flags and choices_of(record).where == choices.where:
                 return record.flags[-1]
         name = Path(sheets[0].name).name.partition(".")[0]
-        own_key = (
-            snake_case(" ".join([name, *("not " * column.endswith("!") + value for column, value in choices.where)]))
-            or "imported"
-        )
-        if own_key in self.book.flags:
-            return own_key
+        filters = ["not " * column.endswith("!") + value for column, value in choices.where]
+        derived_key = snake_case(" ".join([name, *filters])) or "imported"
+        if derived_key in self.book.flags:
+            return derived_key
 
         keys = sorted(
             contract.flag_key for contract in (*self.book, *started) if self._belongs(sheets, contract, choices)
@@ -62,7 +60,7 @@ class FlagChoice:
         if len({*keys}) > 1:
             listed = shortened(", ".join(keys), MESSAGE_LENGTH)
             raise SettingsError(f"the data fits several flags ({listed}); name one, or a new one, with --flag")
-        return keys[0] if keys else own_key
+        return keys[0] if keys else derived_key
 
     def _belongs(self, sheets: Sequence[Sheet], contract: Contract, choices: Choices) -> bool:
         try:
@@ -70,10 +68,11 @@ class FlagChoice:
         except UnreadableTable:
             return False
         if not any(table.is_exposed for table in tables):  # outcomes of known units, unless each file is a variation
-            has_keys = all({"unit", "time"} <= table.layout.roles.keys() for table in tables)
-            return has_keys and (len(tables) == 1 or (not is_starter(contract) and bool(tables[0].read_numbers)))
+            if not all({"unit", "time"} <= table.layout.roles.keys() for table in tables):
+                return False
+            return len(tables) == 1 or (not is_starter(contract) and bool(tables[0].read_numbers))
 
-        counts = [(table, table.layout.variation_counts(_SAMPLE)) for table in tables]
+        counts = [(table, table.layout.variation_counts(_SAMPLE_ROWS)) for table in tables]
         matching = sum(count for table, rows in counts for name, count in rows.items() if name in table.variations)
         if 2 * matching <= sum(rows.total() for _, rows in counts):
             return False
@@ -86,5 +85,5 @@ class FlagChoice:
         if self.lake is None or not {"unit", "time"} <= layout.roles.keys() or not table.read_numbers:
             return False
         columns = f"{layout.value('unit')} AS unit_id, epoch_us({layout.value('time')}) AS time"
-        moments = pa.Table.from_batches(layout.sheet.batches(columns, f"ORDER BY hash(unit_id) LIMIT {_SAMPLE}"))
+        moments = pa.Table.from_batches(layout.sheet.batches(columns, f"ORDER BY hash(unit_id) LIMIT {_SAMPLE_ROWS}"))
         return table.contract.flag_key in self.lake.flags_with(moments)

@@ -1,4 +1,4 @@
-"""Relates an import to the earlier ones of a local lake: which of them it repeats, and which it replaces."""
+"""Finds which earlier imports of a local lake a new import repeats or replaces."""
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
@@ -17,12 +17,12 @@ from unit_metrics.files.listing import DataFile, find_files
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The earlier imports, as seen from one with these files."""
+    """The earlier imports of a lake, compared with the files of a new import."""
 
     lake: str
     records: Sequence[ImportRecord]
     files: Mapping[str, str]
-    """As `fingerprints` returns them."""
+    """The new import's files, as `file_digests` returns them."""
 
     @property
     def same_content(self) -> list[ImportRecord]:
@@ -45,7 +45,7 @@ class History:
         return same_content if any(choices_of(record) != choices for record in same_content) else []
 
     def restated_by(self, record: ImportRecord, overlap: Overlap) -> list[ImportRecord]:
-        """Return the imports of which a new one is a corrected or later export. Raises SettingsError if unsure."""
+        """Return the imports that `record` replaces as a corrected or later export. Raises SettingsError if unsure."""
         same_name = [
             earlier
             for earlier in self.records
@@ -67,7 +67,7 @@ class History:
         return []
 
     def obstacle(self, outdated: Sequence[ImportRecord]) -> str | None:
-        """Return why building the lake again without these imports would lose something else."""
+        """Return why the lake cannot be rebuilt without the outdated imports; None if it can."""
         if is_bucket(self.lake):
             return "the lake is in a bucket"
         if not self.records[0].began_lake:

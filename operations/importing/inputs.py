@@ -41,12 +41,12 @@ class Inputs:
         self.sheets: list[Sheet] = []
         """The tables that have rows."""
         self.profiles = self._events.profiles()
-        """What the events say of each flag."""
+        """A summary of each flag's events."""
 
     def read(self, files: Sequence[DataFile], choices: Choices, digests: Sequence[str]) -> None:
-        """Read the files, whose SHA-256 are `digests`."""
+        """Read the files. `digests` has the SHA-256 of each file."""
         if choices.source is not None:
-            self._map(files, _mapping_in(choices.source), digests)
+            self._map(files, _load_mapping(choices.source), digests)
         else:
             events = [*filter(has_events, files)]
             for file in events:
@@ -79,7 +79,7 @@ class Inputs:
         self._skip(SkippedRow(row), None)
 
 
-def _mapping_in(path: str) -> SourceMapping:
+def _load_mapping(path: str) -> SourceMapping:
     """Read a source file, which needs no topic here."""
     file, text = next(iter(texts_at([Path(path)]).items()))
     if isinstance(text, ContractError):

@@ -1,4 +1,4 @@
-"""Runs an import. All files are read before anything is written, so one that is refused leaves nothing behind."""
+"""Runs an import. All files are read before anything is written, so a refused import leaves nothing behind."""
 
 import shlex
 from collections.abc import Callable, Iterator, Sequence
@@ -23,7 +23,7 @@ from operations.importing.flag_choice import FlagChoice
 from operations.importing.history import History, choices_of, fingerprints
 from operations.importing.inputs import Inputs
 from operations.importing.plan import Plan, plan_for_flag, plan_new_flag
-from operations.importing.spool import Overlap, SkippedRow, Spool
+from operations.importing.spool import Overlap, SkippedRow, Spool, Spooled
 from operations.importing.starter import has_guesses, is_unedited, save, write_starter
 from pipeline.flag_directory import contracts_at
 from pipeline.runtime.settings import Settings
@@ -34,7 +34,7 @@ from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.listing import find_files
 from unit_metrics.files.sheets import scratch_database
 
-_MEMORY: Final = "300MB"  # of the scratch database
+_SCRATCH_MEMORY_LIMIT: Final = "300MB"
 
 Progress = Callable[[int, int], None]
 
@@ -63,7 +63,7 @@ class Dialogue:
     note: Callable[[str], None] = lambda _: None
     """Says how the data is read."""
     ask: Callable[[Question], Answer | None] = lambda _: None
-    """Returns None to leave this question and all further ones open."""
+    """Returns None to leave this question and all further questions open."""
     progress: Callable[[], AbstractContextManager[Progress]] = lambda: nullcontext(lambda _done, _all: None)
 
 
@@ -77,7 +77,7 @@ class ImportResult:
     """Skipped, because the local lake has them."""
     bad_rows: list[BadRow] = field(default_factory=list)
     bad_cells: list[BadRow] = field(default_factory=list)
-    """Values that were left out of rows which count."""
+    """Bad values in rows that were otherwise imported."""
     findings: ImportFindings = field(default_factory=ImportFindings)
     replaced: list[str] = field(default_factory=list)
     """The files of earlier imports whose events are gone."""
@@ -113,12 +113,12 @@ class Import:
     def run(self) -> ImportResult:
         self._inherit_options()
         with scratch_database() as connection:
-            connection.execute(f"SET memory_limit = '{_MEMORY}'; SET threads = 2")
+            connection.execute(f"SET memory_limit = '{_SCRATCH_MEMORY_LIMIT}'; SET threads = 2")
             spool = Spool(connection)
             inputs = Inputs(connection, spool, self._book, self._skip, self._dialogue.note)
             inputs.read(self._files, self._request.choices, [*self._history.files.values()])
             flag_choice = FlagChoice(self._book, self._settings.flags, self._lake, self._history.same_content)
-            plan = self._settle(inputs, flag_choice)
+            plan = self._resolve_questions(inputs, flag_choice)
 
             flags = self._result.flags
             outdated = self._history.read_otherwise(flags, self._request.choices)
@@ -138,24 +138,21 @@ class Import:
     # What the data means
 
     def _inherit_options(self) -> None:
-        """Without options, read files as before."""
-        given = self._request.choices
+        """If the user gave no options, use the options of the last import of these files."""
+        requested = self._request.choices
+        has_options = replace(requested, single_look=False) != Choices()
         record = self._history.last_time(self._request.flag_key)
-        if (
-            record is None
-            or replace(given, single_look=False) != Choices()
-            or self._request.replaces
-            or self._is_rebuild
-        ):
+        if record is None or has_options or self._request.replaces or self._is_rebuild:
             return
-        if options := shlex.join(choices_of(record).arguments()):
-            self._dialogue.note(f"With the options of last time: {options}")
+
         choices = choices_of(record)
-        choices = replace(choices, single_look=choices.single_look or given.single_look)
+        if options := shlex.join(choices.arguments()):
+            self._dialogue.note(f"With the options of last time: {options}")
+        choices = replace(choices, single_look=choices.single_look or requested.single_look)
         self._request = replace(_request_of(record), paths=self._request.paths, choices=choices)
 
-    def _settle(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
-        """Ask what is open, for as long as there are answers. Raises an error if the rest forbids the import."""
+    def _resolve_questions(self, inputs: Inputs, flag_choice: FlagChoice) -> Plan:
+        """Ask questions until the user stops answering. Raises an error if an open question blocks the import."""
         plan = self._plan(inputs, flag_choice)
         while plan.questions and plan.questions[0].answers and (answer := self._dialogue.ask(plan.questions[0])):
             self._request = replace(self._request, choices=self._request.choices.answered(answer))
@@ -166,15 +163,16 @@ class Import:
         texts = [*map(str, questions)]
         if len(texts) > 1:
             texts[-1] += " Each command below gives one answer to the first question; add your answers to the others."
-        self._result.findings = findings = ImportFindings(
-            [text for text, question in zip(texts, questions, strict=True) if question.severity != "unused"],
-            [text for text, question in zip(texts, questions, strict=True) if question.severity == "unused"],
-            [replace(self._request, choices=choices).command() for choices in settling],
-            self._request.choices.single_look,
-        )
-        is_unfit = any(question.severity == "unfit" for question in questions)
+
+        severities = [question.severity for question in questions]
+        open_texts = [text for text, severity in zip(texts, severities, strict=True) if severity != "unused"]
+        unused_texts = [text for text, severity in zip(texts, severities, strict=True) if severity == "unused"]
+        commands = [replace(self._request, choices=choices).command() for choices in settling]
+        self._result.findings = ImportFindings(open_texts, unused_texts, commands, self._request.choices.single_look)
+
+        is_unfit = "unfit" in severities
         if is_unfit or (questions and not self._request.local):
-            lines = [*texts[1:], *(f"Possible command: {command}" for command in findings.commands)]
+            lines = [*texts[1:], *(f"Possible command: {command}" for command in commands)]
             if lines:
                 self._dialogue.note("\n".join(lines))
             if is_unfit:
@@ -220,7 +218,7 @@ class Import:
     # Writing
 
     def _rebuild(self, outdated: Sequence[ImportRecord]) -> ImportResult:
-        """Import all files of the lake again, with this import in place of the outdated ones."""
+        """Import all files of the lake again, with this import in place of the outdated imports."""
         if obstacle := self._history.obstacle(outdated):
             raise SettingsError(
                 f"the earlier import cannot be replaced, as {obstacle}; set EVIDENCE_LAKE and EVIDENCE_FLAGS to new "
@@ -233,9 +231,8 @@ class Import:
                 settings = self._settings.model_copy(update={"lake": lake})
                 for record in self._history.records:
                     if record is outdated[0]:
-                        result = Import(
-                            settings, request, replace(self._dialogue, ask=Dialogue().ask), is_rebuild=True
-                        ).run()
+                        without_questions = replace(self._dialogue, ask=Dialogue().ask)
+                        result = Import(settings, request, without_questions, is_rebuild=True).run()
                     elif record not in outdated:
                         Import(settings, _request_of(record), Dialogue(), is_rebuild=True).run()
         except BaseException:
@@ -258,8 +255,13 @@ class Import:
         if len(self._files) > 1 and (files := spool.files_that_restate()):
             raise UnreadableTable(f"{files[0]} and {files[1]} have the same rows with other values; import only one")
 
-        flags = self._result.flags
-        spool.add(row.stand_in(key) for row, flag in self._skipped.values() for key in ([flag] if flag else flags))
+        spool.add(self._stand_ins())
+
+    def _stand_ins(self) -> Iterator[Spooled]:
+        """Yield a stand-in for each skipped row. A row that names no flag counts against all flags of the import."""
+        for row, flag in self._skipped.values():
+            flags = [flag] if flag else self._result.flags
+            yield from map(row.stand_in, flags)
 
     def _record(self, span: tuple[int, int]) -> ImportRecord:
         return ImportRecord(

@@ -1,6 +1,6 @@
-"""What names and words settle. A name is certain only if it can mean nothing else: `cost` is, `score` is not.
+"""Infers meaning from the names of columns and variations. A name must be unambiguous: `cost` is, `score` is not.
 
-Everything that is missing here is asked, so these lists save typing and decide nothing.
+The user is asked about every name that is not listed here, so these lists only save typing.
 """
 
 import re
@@ -27,7 +27,7 @@ CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
     "model": ("model(_name|_route)?",),
     "failed": ("(is_)?failed|error(_code|_type|_message)?",),
 }
-"""Patterns for names in snake case, the most telling first."""
+"""Patterns for column names in snake case, the most specific first."""
 
 MAYBE_VARIATION: Final = ("(\\w+_)?group", "model(_name|_route)?", "provider|(\\w+_)?version|bucket|condition")
 STATUS: Final = re.compile(r"((call|request|response|http)_)?status(_code)?|response_code")
@@ -56,13 +56,13 @@ _ANSWERS: Final = (("yes", "no"), ("y", "n"), ("true", "false"), ("on", "off"), 
 
 
 class Sense(NamedTuple):
-    """What the name of a metric settles."""
+    """The goal and aggregate that the name of a metric implies."""
 
     goal: Goal | None = None
     aggregate: PerUnit | None = None
 
 
-_SENSES: Final[Mapping[str, Sense]] = {
+_DEFAULTS_BY_NAME: Final[Mapping[str, Sense]] = {
     "(re)?solved|converted|conversion|purchased|retained": Sense("increase", "any"),
     "success|successful|succeeded|correct|accepted|clicked|helpful|pass|passed|thumbs_up": Sense("increase"),
     "retention|accuracy|rating|csat": Sense("increase", "mean"),
@@ -72,8 +72,8 @@ _SENSES: Final[Mapping[str, Sense]] = {
     "latency|ttft|response_time": Sense("decrease", "mean"),
     "(input_|output_|prompt_|completion_)?tokens": Sense(None, "sum"),
 }
-_BEFORE: Final = "((is|was|total|estimated|user|response|answer|end_to_end|e2e)_)*"
-_AFTER: Final = r"(_(in_)?(usd|eur|cents|ms|s|sec|seconds|\d+d?))*"
+_PREFIXES: Final = "((is|was|total|estimated|user|response|answer|end_to_end|e2e)_)*"
+_SUFFIXES: Final = r"(_(in_)?(usd|eur|cents|ms|s|sec|seconds|\d+d?))*"
 _PER: Final = "(?P<per>_per_(unit|user|session|conversation|ticket|call|request))?"
 
 
@@ -83,15 +83,15 @@ def snake_case(title: str) -> str:
 
 
 def own_name(title: str) -> str:
-    """Return the name of a column in snake case; that of a nested field is its last step."""
+    """Return the name of a column in snake case. For a nested field, return only the last part of its path."""
     return snake_case(title.rpartition(".")[2] if re.fullmatch(r"\w+(\.[^\W\d]\w+)+", title) else title)
 
 
 def sense_of(title: str) -> Sense:
-    """Return what a name settles. One unknown word, as in `cost_savings` or `not_solved`, leaves everything open."""
-    for words, sense in _SENSES.items():
-        if match := re.fullmatch(f"{_BEFORE}(?:{words}){_PER}{_AFTER}", own_name(title)):
-            return Sense(sense.goal) if match["per"] else sense
+    """Return what a name implies. With any unknown word, as in `cost_savings` or `not_solved`, it implies nothing."""
+    for words, defaults in _DEFAULTS_BY_NAME.items():
+        if match := re.fullmatch(f"{_PREFIXES}(?:{words}){_PER}{_SUFFIXES}", own_name(title)):
+            return Sense(defaults.goal) if match["per"] else defaults
     return Sense()
 
 
@@ -108,7 +108,7 @@ def control_of(variations: Collection[str]) -> str | None:
 
 
 def yes_and_no(words: Collection[str]) -> tuple[str, str, Goal | None] | None:
-    """Return the words for yes and for no, if all are of one such pair, and the goal if the words settle it."""
+    """If all words belong to one pair such as pass/fail, return its yes, its no, and any goal that it implies."""
     for yes, no in _VERDICTS + _ANSWERS:
         if words and {yes, no} >= {*words}:
             return yes, no, "increase" if (yes, no) in _VERDICTS else None

@@ -24,8 +24,8 @@ from unit_metrics.files.text import cite
 if TYPE_CHECKING:
     from contracts.flag_files import Goal
 
-_MOST_UNUSED: Final = 2  # columns that get a question each
-_NEEDED: Final = ("unit", "variation", "time")
+_MAX_UNUSED_QUESTIONS: Final = 2  # more unused columns than this share one question
+_KEY_ROLES: Final = ("unit", "variation", "time")
 _NAMES_A_VARIATION: Final = re.compile(
     "|".join([*names.CERTAIN_ROLES["variation"], *names.MAYBE_VARIATION, names.EXPERIMENT.pattern])
 )
@@ -33,7 +33,7 @@ _NAMES_A_VARIATION: Final = re.compile(
 
 @dataclass(slots=True)
 class Plan:
-    """What an import would write. It must not, if a question is `unfit`."""
+    """What an import would write. Nothing may be written if a question is `unfit`."""
 
     tables: list[TableImport] = field(default_factory=list)
     starters: list[Starter] = field(default_factory=list)
@@ -63,7 +63,7 @@ def plan_for_flag(sheets: Sequence[Sheet], contract: Contract, choices: Choices)
             shape = Shape(table.layout, table.variation, choices)
             questions += shape.questions()
             questions += _unused_columns(table, shape, None)
-    return Plan(tables, [], _in_order(questions))
+    return Plan(tables, [], _prioritize(questions))
 
 
 def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: Choices) -> Plan:
@@ -71,7 +71,9 @@ def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: C
     layouts = [find_layout(sheet, choices, (), ()) for sheet in sheets]
     profile = Profile(count_variations(layouts))
     if not profile.variations:
-        titles = ", ".join(cite(reading.column.title) for role, reading in layouts[0].roles.items() if role in _NEEDED)
+        titles = ", ".join(
+            cite(reading.column.title) for role, reading in layouts[0].roles.items() if role in _KEY_ROLES
+        )
         raise UnreadableTable(f"no row of {sheets[0].name} has values in all of {titles}; name other columns")
     if len(profile.variations) == 1 and "variation" not in layouts[0].roles:
         raise no_variation(layouts[0])
@@ -86,7 +88,7 @@ def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: C
         questions += shape.questions()
         _add_to_profile(profile, shape)
     if any(question.severity == "unfit" for question in questions):
-        return Plan(questions=_in_order(questions))
+        return Plan(questions=_prioritize(questions))
 
     starter = write_starter(flag_key, profile, choices, file)
     questions += starter.questions
@@ -95,28 +97,31 @@ def plan_new_flag(sheets: Sequence[Sheet], flag_key: str, file: Path, choices: C
         variations = match_variations(shape.layout, starter.contract)
         tables.append(TableImport(shape.layout, starter.contract, variations, choices.attributes))
         questions += _unused_columns(tables[-1], shape, starter.metrics)
-    return Plan(tables, [starter], _in_order(questions))
+    return Plan(tables, [starter], _prioritize(questions))
 
 
-def _in_order(questions: Sequence[Question]) -> list[Question]:
-    """Return each question once, the gravest first. Nothing else is worth asking about an unfit table."""
+def _prioritize(questions: Sequence[Question]) -> list[Question]:
+    """Return the distinct questions, the most severe first. If the table is unfit, return only that question."""
     unfit = [question for question in questions if question.severity == "unfit"]
     distinct = {question.text: question for question in unfit[:1] or questions}
     return sorted(distinct.values(), key=lambda question: question.severity == "unused")
 
 
 def _add_to_profile(profile: Profile, shape: Shape) -> None:
-    layout, rows = shape.layout, shape.rows
+    layout = shape.layout
+    rows = shape.rows
     has_several = "unit" in layout.roles and bool(rows.select("1", "GROUP BY unit HAVING count(*) > 1 LIMIT 1"))
     differences = Differences(rows)
     for name, number in layout.numbers.items():
         value = number.reading.value
         difference = partial(differences.in_number, value) if shape.arms > 1 else None
-        found = profile.fields.setdefault((OUTCOME, name), FieldProfile(goal=number.goal, difference=difference))
-        found.is_binary &= not rows.select("1", f"WHERE {value} NOT IN (0, 1) LIMIT 1")
+        field_profile = profile.fields.setdefault(
+            (OUTCOME, name), FieldProfile(goal=number.goal, difference=difference)
+        )
+        field_profile.is_binary &= not rows.select("1", f"WHERE {value} NOT IN (0, 1) LIMIT 1")
         if has_several:
-            found.repeats |= bool(rows.select("1", f"GROUP BY unit HAVING count({value}) > 1 LIMIT 1"))
-            found.varies |= bool(rows.select("1", f"GROUP BY unit HAVING min({value}) <> max({value}) LIMIT 1"))
+            field_profile.repeats |= bool(rows.select("1", f"GROUP BY unit HAVING count({value}) > 1 LIMIT 1"))
+            field_profile.varies |= bool(rows.select("1", f"GROUP BY unit HAVING min({value}) <> max({value}) LIMIT 1"))
 
     if has_several and "time" in layout.roles:
         time = f"epoch_us({layout.value('time')})"
@@ -126,7 +131,7 @@ def _add_to_profile(profile: Profile, shape: Shape) -> None:
 
 
 def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricChoice] | None) -> Iterator[Question]:
-    """Yield the unused columns that differ. `metrics` are those of a starter; None for a file of the user."""
+    """Yield questions about unused columns that differ. `metrics` are a starter file's; None for the user's file."""
     numbers = {number.reading.column: number.reading.value for number in table.layout.numbers.values()}
     differences = Differences(shape.rows)
     questions = {}
@@ -141,11 +146,11 @@ def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricCh
         if metrics is None:
             text += f" To use it, add a metric to {table.contract.file}."
         else:
-            uses = _uses(table.layout, column, is_number=column in numbers)
+            uses = _possible_metrics(table.layout, column, is_number=column in numbers)
             answers += [Answer(Choices(metrics=(metric,)), metrics) for metric in uses]
         questions[column.title] = Question(text, answers, "unused")
 
-    if len(questions) <= _MOST_UNUSED:
+    if len(questions) <= _MAX_UNUSED_QUESTIONS:
         yield from questions.values()
         return
     titles = ", ".join(map(cite, questions))
@@ -158,7 +163,7 @@ def _unused_columns(table: TableImport, shape: Shape, metrics: Sequence[MetricCh
     yield Question(text, answers, "unused")
 
 
-def _uses(layout: TableLayout, column: Column, *, is_number: bool) -> list[MetricChoice]:
+def _possible_metrics(layout: TableLayout, column: Column, *, is_number: bool) -> list[MetricChoice]:
     """Return the metrics that a column could be: a number, or the share of its most frequent word."""
     goals: Sequence[Goal] = ("decrease", "increase")
     if is_number:

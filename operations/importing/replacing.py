@@ -1,4 +1,4 @@
-"""Swaps a local lake for one that was built again. Events never change, so that is how imports are replaced."""
+"""Swaps a local lake for a rebuilt lake. Stored events never change, so this is how an import is replaced."""
 
 import shutil
 from collections.abc import Iterator
@@ -14,16 +14,16 @@ from sinks.storage import is_bucket
 
 _BUILDING: Final = ".building"
 _BUILT: Final = ".built"
-_OWN: Final = (
+_IMPORT_DIRECTORIES: Final = (
     *("manifests", "segments", "staging", "archives", "contracts", "releases", "release-index", imports.DIRECTORY),
     *(f"tables/{name}" for name in TABLES),
 )
-"""What imports write. The rest of the folder, such as the tables of metrics, is the user's."""
+"""The directories that imports write. Everything else, such as the tables of metrics, belongs to the user."""
 
 
 @contextmanager
 def rebuilding(lake: str) -> Iterator[str]:
-    """Yield the place for a new lake. It replaces the old one when the block ends without an error."""
+    """Yield a directory for a new lake, which replaces the old lake if the block ends without an error."""
     building = Path(lake, _BUILDING)
     shutil.rmtree(building, ignore_errors=True)
     try:
@@ -35,14 +35,14 @@ def rebuilding(lake: str) -> Iterator[str]:
 
 
 def finish_replacement(lake: str) -> None:
-    """Move a lake that is built into place, if there is one. This may be interrupted and repeated."""
+    """Move a completely rebuilt lake into place, if there is one. This may be interrupted and repeated."""
     built = Path(lake, _BUILT)
     if is_bucket(lake) or not built.exists():
         return
     try:
         if (built / LAKE_FILE).exists():  # it moves last, so nobody reads a mixture
             Path(lake, LAKE_FILE).unlink(missing_ok=True)
-            for name in _OWN:
+            for name in _IMPORT_DIRECTORIES:
                 if Path(lake, name).exists():
                     shutil.rmtree(Path(lake, name))
                 if (built / name).exists():

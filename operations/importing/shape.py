@@ -1,6 +1,6 @@
 """Checks that a table is one randomized test of independent units.
 
-Apart from the name of a column of experiments or counts, these checks look at values alone.
+These checks look only at values, except that they recognize columns of experiments and of counts by name.
 """
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
@@ -18,30 +18,35 @@ from unit_metrics.files.sheets import Column, Sheet
 from unit_metrics.files.text import cite
 
 _NEARLY_ALL: Final = 0.9
-_EVIDENT: Final = 10  # values that show a pattern; with fewer, it may be chance
-_MOST_REPEATS: Final = 5  # of one question for one variation
-_MOST_ANSWERS: Final = 10
+_MIN_VALUES: Final = 10  # a pattern in fewer distinct values may be chance
+_MAX_REPEATS: Final = 5  # how often an evaluation may repeat one input for one variation
+_MAX_ANSWERS: Final = 10
 
 
 @dataclass(frozen=True)
 class Shape:
-    """A table whose rows have a variation. `variation` is its name in SQL, in one spelling."""
+    """Checks the design of a table's test. `variation` is the SQL for a row's variation, in its canonical spelling."""
 
     layout: TableLayout
     variation: str
     choices: Choices
 
     def questions(self) -> Iterator[Question]:
-        """Yield what keeps the rows from being compared as they are."""
-        for check in (self._experiments, self._crossing, self._totals, self._pairs):
+        """Yield a question for each problem that prevents comparing the rows as they are."""
+        for check in (
+            self._check_single_experiment,
+            self._check_crossovers,
+            self._check_aggregated_rows,
+            self._check_paired_design,
+        ):
             for question in check():
                 yield question._replace(severity="unfit")
                 return
-        yield from self._clusters()
+        yield from self._check_clusters()
 
     @cached_property
     def rows(self) -> Sheet:
-        """The rows with the further columns `unit` and `arm`."""
+        """The rows with the added columns `unit` and `arm`, which is the variation."""
         unit = self.layout.value("unit", "file || line")
         rows = f"SELECT *, {unit} AS unit, {self.variation} AS arm FROM {self.layout.sheet.rows}"
         return replace(self.layout.sheet, rows=f"({rows} WHERE unit IS NOT NULL AND arm IS NOT NULL)")
@@ -52,25 +57,25 @@ class Shape:
         return int(count)
 
     @cached_property
-    def _labels(self) -> list[Column]:
-        """The columns that may name something: those that are no metric, and whole numbers of unknown meaning."""
+    def _label_columns(self) -> list[Column]:
+        """The columns that may hold IDs or categories: texts, and whole numbers of unknown meaning."""
         numbers = {number.reading.column: number for number in self.layout.numbers.values()}
         metrics = {self.layout.sheet.column(metric.column) for metric in self.choices.metrics}
-        return [
-            column
-            for column in self.layout.others
-            if column not in metrics
-            if column not in numbers
-            or (not any(names.sense_of(column.title)) and self._is_whole(numbers[column].reading.value))
-        ]
+
+        def may_be_label(column: Column) -> bool:
+            if column not in numbers:
+                return True
+            return not any(names.sense_of(column.title)) and self._is_whole(numbers[column].reading.value)
+
+        return [column for column in self.layout.others if column not in metrics and may_be_label(column)]
 
     def _is_whole(self, value: str) -> bool:
         return not self.rows.select("1", f"WHERE {value} <> round({value}) LIMIT 1")
 
-    def _experiments(self) -> Iterator[Question]:
+    def _check_single_experiment(self) -> Iterator[Question]:
         for column in self.layout.others:
             if names.EXPERIMENT.fullmatch(own_name(column.title)) and not self.is_per_arm(column):
-                values = frequent_values(self.rows, column, _MOST_ANSWERS)
+                values = frequent_values(self.rows, column, _MAX_ANSWERS)
                 if len(values) > 1:
                     answers = [Answer(Choices(where=((column.title, value),))) for value in values]
                     text = f"The column {cite(column.title)} names several experiments. Which one is to be imported?"
@@ -81,11 +86,11 @@ class Shape:
         [(values, pairs)] = self.rows.select(f"count(DISTINCT {column.text}), count(DISTINCT ({column.text}, arm))")
         return bool(values == pairs == self.arms)
 
-    def _crossing(self) -> Iterator[Question]:
+    def _check_crossovers(self) -> Iterator[Question]:
         unit = self.layout.roles.get("unit")
         if unit is None:
             return
-        [(share,)] = self._over(
+        [(share,)] = self._aggregate(
             "SELECT min(arm) <> max(arm) AS is_crossing FROM {rows} GROUP BY unit", "avg(is_crossing::INT)"
         )
         if (share or 0) > 0.5:  # noqa: PLR2004 - most
@@ -96,10 +101,10 @@ class Shape:
                 (),
             )
 
-    def _totals(self) -> Iterator[Question]:
+    def _check_aggregated_rows(self) -> Iterator[Question]:
         unit = self.layout.roles.get("unit")
-        is_said = self.choices.rows_are_units or "unit" in self.choices.columns
-        if is_said or (unit and own_name(unit.column.title) != "id"):  # totals may be numbered too
+        is_unit_declared = self.choices.rows_are_units or "unit" in self.choices.columns
+        if is_unit_declared or (unit and own_name(unit.column.title) != "id"):  # totals may be numbered too
             return
         advice = "so rows look like totals of many units. Export one row per unit or call instead, unless each is one."
         answers = [Answer(Choices(rows_are_units=True))]
@@ -113,8 +118,8 @@ class Shape:
                 f"Each {cite(time.column.title)} has the same few rows for every variation, {advice}", answers
             )
 
-    def _pairs(self) -> Iterator[Question]:
-        for column in self._labels:
+    def _check_paired_design(self) -> Iterator[Question]:
+        for column in self._label_columns:
             if self._is_balanced(column.text):
                 yield Question(
                     f"Each value of {cite(column.title)} occurs equally often in every variation, as if all had "
@@ -126,20 +131,27 @@ class Shape:
     def _is_balanced(self, value: str) -> bool:
         """Return whether nearly every value has the same few rows in each variation, which random assignment avoids."""
         cells = f"SELECT {value} AS value, count(*) AS n FROM {{rows}} WHERE value IS NOT NULL GROUP BY value, arm"
-        is_even = f"count(*) = {self.arms} AND min(n) = max(n) AND max(n) <= {_MOST_REPEATS}"
+        is_even = f"count(*) = {self.arms} AND min(n) = max(n) AND max(n) <= {_MAX_REPEATS}"
         values = f"SELECT {is_even} AS is_even FROM ({cells}) GROUP BY value"
-        [(count, share)] = self._over(values, "count(*), avg(is_even::INT)")
-        return self.arms > 1 and count >= _EVIDENT and share >= _NEARLY_ALL
+        [(count, share)] = self._aggregate(values, "count(*), avg(is_even::INT)")
+        return self.arms > 1 and count >= _MIN_VALUES and share >= _NEARLY_ALL
 
-    def _clusters(self) -> Iterator[Question]:
-        """Yield columns whose values have several units, all in one variation: these were assigned, not the units."""
-        for column in self._labels if self.arms > 1 else ():
+    def _check_clusters(self) -> Iterator[Question]:
+        """Ask about signs of cluster randomization: a column whose values each have several units in one variation.
+
+        If 20 accounts were assigned and have 50 rows each, the sample size is 20, not 1,000.
+        """
+        for column in self._label_columns if self.arms > 1 else ():
             values = f"""
                 SELECT min(arm) = max(arm) AS is_pure, min(unit) <> max(unit) AS is_shared FROM {{rows}}
                 WHERE {column.cell} IS NOT NULL GROUP BY {column.cell}"""
             pure = "count_if(is_shared AND is_pure)"
-            [(count, shared, pure_count)] = self._over(values, f"count(*), count_if(is_shared), {pure}")
-            if (shared or 0) >= _EVIDENT and pure_count >= _NEARLY_ALL * shared and self._is_beyond_chance(pure_count):
+            [(count, shared, pure_count)] = self._aggregate(values, f"count(*), count_if(is_shared), {pure}")
+            if (
+                (shared or 0) >= _MIN_VALUES
+                and pure_count >= _NEARLY_ALL * shared
+                and self._is_beyond_chance(pure_count)
+            ):
                 yield Question(
                     f"Each of the {count:,} values of {cite(column.title)} has its rows in one variation. If those "
                     "were assigned, they are the units, and counting rows would overstate the evidence.",
@@ -147,13 +159,17 @@ class Shape:
                 )
 
     def _is_beyond_chance(self, pure_values: int) -> bool:
-        """Return whether so many pairs of units hardly share a variation by chance, as they do in a split of 99:1."""
-        [(same,)] = self._over(
+        """Return whether it is unlikely that this many values each have a single variation by chance.
+
+        Two units share a variation with probability 0.5 in a 50:50 split, so ten pairs do with 0.001. In a 99:1 split,
+        the probability is 0.98, so it proves nothing.
+        """
+        [(match_probability,)] = self._aggregate(
             "SELECT count(*) / sum(count(*)) OVER () AS share FROM {rows} GROUP BY arm", "sum(share * share)"
         )
-        return bool(same < _NEARLY_ALL**2 and same**pure_values < CHANCE)
+        return bool(match_probability < _NEARLY_ALL**2 and match_probability**pure_values < CHANCE)
 
-    def _over(self, query: str, columns: str) -> list[tuple[Any, ...]]:
+    def _aggregate(self, query: str, columns: str) -> list[tuple[Any, ...]]:
         """Aggregate the result of a query, in which `{rows}` stands for the table."""
         before, _, after = query.rpartition("{rows}")
         return replace(self.rows, rows=f"({before}{self.rows.rows}{after})").select(columns)

@@ -16,7 +16,7 @@ from contracts.columns import KINDS, Kind
 from contracts.times import EARLIEST, LATEST, format_time
 from unit_metrics.files.delimited import BadRow
 
-_SPOOLED: Final = pa.schema(
+_SCHEMA: Final = pa.schema(
     [
         ("file", pa.string()),
         ("line", pa.int64()),
@@ -30,7 +30,7 @@ _SPOOLED: Final = pa.schema(
     ]
 )
 
-_BATCH: Final = 20_000
+_BATCH_ROWS: Final = 20_000
 _KEY: Final = "md5_number(concat_ws('/', kind, flag_key, unit_id, identity))"
 
 
@@ -60,7 +60,7 @@ class SkippedRow(NamedTuple):
     time: int | None = None
 
     def stand_in(self, flag_key: str) -> Spooled:
-        """Return a record that workers refuse, as it names no event; so the row counts against the Evidence proof."""
+        """Return a record without an event name. Workers refuse it, so the row counts against the Evidence proof."""
         file, line, _ = self.row
         unit_id = self.unit_id or f"skipped-row-{zlib.crc32(Path(file).name.encode(errors='replace')):08x}-{line}"
         time = self.time if self.time and EARLIEST <= self.time <= LATEST else None
@@ -70,31 +70,31 @@ class SkippedRow(NamedTuple):
 
 
 class Overlap(NamedTuple):
-    """How the events of an import relate to those that a lake has."""
+    """How the events of an import overlap with the events in a lake."""
 
     known: int = 0
     """Events that both have."""
     omitted: int = 0
-    """Events of the lake from the import's time that the import lacks."""
+    """Events that the lake has within the import's time span, but that the import lacks."""
     restated: bool = False
     """Whether the import has other values for rows that the lake has."""
 
 
 class Spool:
-    """The table `spool`, whose rows are `Spooled`."""
+    """The table `spool`, in which each row is a `SpooledEvent`."""
 
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
         self._connection = connection
-        connection.from_arrow(_SPOOLED.empty_table()).create("spool")
+        connection.from_arrow(_SCHEMA.empty_table()).create("spool")
 
     def add(self, events: Iterable[Spooled]) -> None:
         """Add events; the iterator must not be reading from the same connection."""
         rows = iter(events)
-        while batch := [*islice(rows, _BATCH)]:
-            self._connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SPOOLED)).insert_into("spool")
+        while batch := [*islice(rows, _BATCH_ROWS)]:
+            self._connection.from_arrow(pa.table([*zip(*batch, strict=True)], schema=_SCHEMA)).insert_into("spool")
 
     def add_query(self, query: str) -> None:
-        """Add the result of a query that has the columns of `Spooled`, in their order."""
+        """Add the result of a query that has the fields of `SpooledEvent` as columns, in the same order."""
         self._connection.execute(f"INSERT INTO spool {query}")
 
     def count(self, condition: str = "event IS NOT NULL") -> int:
@@ -138,7 +138,7 @@ class Spool:
         return next(iter(self._connection.sql(query).fetchall()), None)
 
     def drop_known(self, lake_events: pa.RecordBatchReader) -> Overlap:
-        """Drop what a lake has. Its events come with the columns kind, flag_key, event, unit_id, time and identity."""
+        """Drop the events that a lake has. `lake_events` has kind, flag_key, event, unit_id, time and identity."""
         sql = self._connection.sql
         first, last = self.span()
         self._connection.register("lake_events", lake_events)
@@ -152,15 +152,17 @@ class Spool:
         sql(f"DELETE FROM spool WHERE {_KEY} IN (SELECT key FROM known)")
         new = self.count()
 
-        # Another export of the same rows repeats some exactly, or nearly all by unit and time.
+        # A corrected export either repeats some events exactly, or matches most of them by unit and time.
         [(omitted,)] = sql("SELECT count(*) FROM omitted").fetchall()
         at_same_time = self.count("(event, time) IN (SELECT event, time FROM omitted)")
         of_same_unit = self.count("(event, time, unit_id) IN (SELECT event, time, unit_id FROM omitted)")
-        return Overlap(before - new, omitted, bool(at_same_time and before > new) or 2 * of_same_unit > new)
+        known = before - new
+        is_restated = bool(at_same_time and known > 0) or 2 * of_same_unit > new
+        return Overlap(known, omitted, is_restated)
 
     def batches(self) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""
         events = self._connection.sql("SELECT file, line, kind, unit_id, value FROM spool ORDER BY time")
-        for batch in events.to_arrow_reader(_BATCH):
+        for batch in events.to_arrow_reader(_BATCH_ROWS):
             for kind in KINDS:
                 yield kind, batch.filter(pc.equal(batch["kind"], kind))

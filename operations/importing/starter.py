@@ -1,4 +1,4 @@
-"""Writes a first flag file from what imported data contains, and asks about what the data does not settle."""
+"""Generates a first flag file, the starter, from imported data. Asks about everything that the data leaves open."""
 
 import hashlib
 import io
@@ -26,13 +26,13 @@ from unit_metrics.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
 _HEADER: Final = "# Written by `evidence import` ({}), which may write it again until you edit it."
-_MOST_QUESTIONS: Final = 3  # about columns that may be no outcomes
-_OPEN: Final = "# Open, and only guessed below: "
+_MAX_METRIC_QUESTIONS: Final = 3  # with more, the user is first asked which columns are outcomes
+_OPEN_QUESTION_PREFIX: Final = "# Open, and only guessed below: "
 
 
 @dataclass(slots=True)
 class FieldProfile:
-    """What the data of one field of an outcome contains."""
+    """A summary of the values of one outcome field."""
 
     is_binary: bool = True
     repeats: bool = False
@@ -40,14 +40,14 @@ class FieldProfile:
     varies: bool = False
     """Whether some unit has different values."""
     goal: Goal | None = None
-    """The one that its values settle."""
+    """The goal that its values imply, as `PASS` and `FAIL` do."""
     difference: Callable[[], str | None] | None = None
     """Says how it differs between the variations, if it does. None if that cannot be tested."""
 
 
 @dataclass(slots=True)
 class Profile:
-    """What the data of one flag contains."""
+    """A summary of one flag's imported data."""
 
     variations: Counter[str] = field(default_factory=Counter)
     fields: dict[tuple[str, str], FieldProfile] = field(default_factory=dict)
@@ -58,7 +58,7 @@ class Profile:
 
 
 class Starter(NamedTuple):
-    """A flag file that is not written yet. Where it has questions, it holds guesses."""
+    """A generated flag file that is not saved yet. It has a guess for each open question."""
 
     contract: Contract
     questions: Sequence[Question]
@@ -68,7 +68,7 @@ class Starter(NamedTuple):
 
 @dataclass(frozen=True)
 class _Metric:
-    """A field to compare. Its goal and aggregate are None while they are open."""
+    """A field to compare. Its goal and aggregate are None while they are unknown."""
 
     event: str
     name: str
@@ -81,16 +81,17 @@ class _Metric:
 
     @property
     def aggregate(self) -> PerUnit | None:
-        profile, usual = self.profile, sense_of(self.name).aggregate
+        profile = self.profile
+        implied = sense_of(self.name).aggregate
         if self.choice.aggregate:
             return self.choice.aggregate
-        if profile.is_binary and usual != "sum" and (usual == "any" or not profile.varies):
+        if profile.is_binary and implied != "sum" and (implied == "any" or not profile.varies):
             return "any"
-        if usual == "any":
-            usual = None
+        if implied == "any":
+            implied = None
         if not profile.repeats:
-            return usual or "mean"
-        return None if usual == "sum" and not profile.varies else usual  # each row may repeat the unit's total
+            return implied or "mean"
+        return None if implied == "sum" and not profile.varies else implied  # each row may repeat the unit's total
 
     @cached_property
     def difference(self) -> str | None:
@@ -109,19 +110,19 @@ class _Metric:
 
 def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path) -> Starter:
     """Return the contract for a new file, without saving it."""
-    variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # those are bad rows
+    variations = sorted(name for name in profile.variations if not hidden_in_name(name))  # other rows are skipped
     if not 1 < len(variations) <= MOST_VARIATIONS:
         for name in profile.variations.keys() - variations if len(variations) <= 1 else ():
             raise SettingsError(f"the variation {cite(name)} {hidden_in_name(name)}")
-        found = shortened(", ".join(variations), QUOTED_LENGTH) or "none"
+        listed = shortened(", ".join(variations), QUOTED_LENGTH) or "none"
         raise SettingsError(
-            f"a test needs 2 to {MOST_VARIATIONS} variations, and the data has {found}; check --variation"
+            f"a test needs 2 to {MOST_VARIATIONS} variations, and the data has {listed}; check --variation"
         )
 
     metrics = _choose_metrics(profile, choices)
     options = [metric.choice for metric in metrics]
     questions = [*_metric_questions(metrics, options)]
-    if not choices.metrics and len(questions) > _MOST_QUESTIONS:
+    if not choices.metrics and len(questions) > _MAX_METRIC_QUESTIONS:
         questions = [_outcome_question(metrics)]
     control = _chosen_control(choices.control, variations) or control_of(variations)
     if control is None:
@@ -135,16 +136,16 @@ def write_starter(flag_key: str, profile: Profile, choices: Choices, file: Path)
     experiment: dict[str, Any] = {"key": profile.experiment_key or f"{flag_key}_test", "control": control}
     if choices.attributes:
         experiment["attributes"] = [*choices.attributes]
-    experiment |= _define(metrics, profile.span, is_settled=not questions)
+    experiment |= _experiment_fields(metrics, profile.span, is_settled=not questions)
     flag = {"key": flag_key, "type": "json", "variations": {name: {} for name in variations}}
 
     text = io.StringIO()
-    text.writelines(f"{_OPEN}{safe(question.text)}\n" for question in questions)
+    text.writelines(f"{_OPEN_QUESTION_PREFIX}{safe(question.text)}\n" for question in questions)
     yaml = YAML()
     yaml.default_flow_style = None
     yaml.width = 1_000
     yaml.dump({"flag": flag, "experiment": experiment}, text)
-    return Starter(load_contract(_signed(text.getvalue()), str(file), is_new=True), questions, options)
+    return Starter(load_contract(_add_checksum_header(text.getvalue()), str(file), is_new=True), questions, options)
 
 
 def is_starter(contract: Contract) -> bool:
@@ -152,16 +153,16 @@ def is_starter(contract: Contract) -> bool:
 
 
 def is_unedited(contract: Contract) -> bool:
-    """Return whether a file is a starter as it was written. An edited one is the user's word, guesses included."""
-    return contract.text == _signed(contract.text.partition("\n")[2])
+    """Return whether a file is an unchanged starter. Editing a starter confirms its guesses."""
+    return contract.text == _add_checksum_header(contract.text.partition("\n")[2])
 
 
 def has_guesses(contract: Contract) -> bool:
-    return is_unedited(contract) and f"\n{_OPEN}" in contract.text
+    return is_unedited(contract) and f"\n{_OPEN_QUESTION_PREFIX}" in contract.text
 
 
 def save(starter: Starter) -> str:
-    """Write the file, and say what it holds."""
+    """Write the file, and return a summary for the user."""
     contract = starter.contract
     file = Path(contract.file)
     try:
@@ -186,7 +187,7 @@ def save(starter: Starter) -> str:
     return "\n".join(lines)
 
 
-def _signed(body: str) -> str:
+def _add_checksum_header(body: str) -> str:
     return f"{_HEADER.format(hashlib.sha256(body.encode()).hexdigest()[:8])}\n{body}"
 
 
@@ -200,7 +201,7 @@ def _chosen_control(chosen: str | None, variations: Sequence[str]) -> str | None
 
 
 def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
-    """Return the fields to compare, the primary one first: by default, a kind of success."""
+    """Return the fields to compare, the primary metric first. By default, that is a field that should increase."""
     ignored = {*map(snake_case, choices.ignored)}
     metrics = []
     for choice in choices.metrics:
@@ -210,9 +211,9 @@ def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
         metrics.append(_Metric(*keys[0], profile.fields[keys[0]], choice))
 
     if not choices.metrics:
-        for (event, name), found in profile.fields.items():
+        for (event, name), field_profile in profile.fields.items():
             if snake_case(name) not in ignored:
-                metrics.append(_Metric(event, name, found, MetricChoice(name)))
+                metrics.append(_Metric(event, name, field_profile, MetricChoice(name)))
         ranks: dict[Goal | None, int] = {"increase": 0, None: 1, "decrease": 2}
         metrics.sort(key=lambda metric: (ranks[metric.goal], not metric.profile.is_binary))
         if metrics and metrics[0].goal is None:
@@ -223,7 +224,7 @@ def _choose_metrics(profile: Profile, choices: Choices) -> list[_Metric]:
 
 
 def _outcome_question(metrics: Sequence[_Metric]) -> Question:
-    """Ask which columns to compare. Those whose names settle everything, such as a cost, stay as guardrails."""
+    """Ask which columns to compare. Columns with a known goal and aggregate, such as a cost, stay as guardrails."""
     settled = [metric.choice for metric in metrics if metric.goal and metric.aggregate]
     likely = sorted(metrics, key=lambda metric: not (metric.goal or metric.may_differ))
     answers = [Answer(Choices(metrics=(metric.choice,)), [metric.choice, *settled]) for metric in likely]
@@ -235,13 +236,15 @@ def _outcome_question(metrics: Sequence[_Metric]) -> Question:
 def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice]) -> Iterator[Question]:
     """Yield the open questions about metrics.
 
-    It does not ask about a column's goal if the column shows no difference, and a known measure of success decides.
+    A column's goal is not asked for if the column shows no difference and the primary metric measures success.
     """
     has_success = metrics[0].goal == "increase" or metrics[0].choice.goal is not None
     for metric in metrics:
         if metric.goal is None and has_success and not metric.may_differ:
             continue
-        column, value = metric.choice.column, metric.choice.value
+
+        column = metric.choice.column
+        value = metric.choice.value
         if metric.goal is None:
             goals: Sequence[Goal] = ("increase", "decrease") if value else ("decrease", "increase")
             changes = [Choices(metrics=(MetricChoice(column, goal, None, value),)) for goal in goals]
@@ -258,8 +261,8 @@ def _metric_questions(metrics: Sequence[_Metric], options: Sequence[MetricChoice
             yield Question(text, [Answer(change, options) for change in changes])
 
 
-def _define(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:
-    """Return the metrics and rules of the experiment. A metric of unknown goal is no guardrail."""
+def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:
+    """Return the metrics and rules of the experiment. A metric with an unknown goal does not become a guardrail."""
     window = next((window for window in _WINDOWS if parse_duration(window) > span), _WINDOWS[-1])
     definitions: dict[str, object] = {}
     guardrails = []

@@ -1,7 +1,7 @@
 """Turns each row of a table into an exposure and its outcomes, with IDs that are the same in every import.
 
-SQL reads the cells in their notation. Entries of a source file, as the relay has them, describe the events. SQL applies
-them too, which is several times faster than mapping each row in Python.
+The events are described by entries of a source file, like the relay's. SQL parses the cells and applies these entries,
+which is several times faster than mapping each row in Python.
 """
 # ruff: noqa: S608 - SQL is composed of our own names, and texts that `literal` escaped
 
@@ -46,7 +46,7 @@ class TableImport:
     layout: TableLayout
     contract: Contract
     variations: Mapping[str, str]
-    """The flag's variations by the names in the table."""
+    """Maps the names in the table to the flag's variations."""
     attributes: Sequence[str]
 
     @property
@@ -61,8 +61,8 @@ class TableImport:
 
     @cached_property
     def read_numbers(self) -> set[str]:
-        """The numbers that metrics read."""
-        return set(filter(None, map(self._number_of, outcome_metrics(self.contract))))
+        """The names of the numeric columns that metrics read."""
+        return set(filter(None, map(self._column_of, outcome_metrics(self.contract))))
 
     @cached_property
     def attribute_columns(self) -> dict[str, Column]:
@@ -80,7 +80,7 @@ class TableImport:
 
     @property
     def unused(self) -> list[Column]:
-        """The columns that no metric reads, and that are no attribute."""
+        """The columns that are neither read by a metric nor an attribute."""
         used = {self.layout.numbers[name].reading.column for name in self.read_numbers}
         used.update(self.attribute_columns.values())
         return [column for column in self.layout.others if column not in used]
@@ -101,8 +101,10 @@ class TableImport:
             yield f"  variations: {shortened(', '.join(respelt), MESSAGE_LENGTH)}"
         if unused := [column.title for column in self.unused if column.title]:
             yield f"  unused columns (--metric, --attribute): {shortened(', '.join(unused), MESSAGE_LENGTH)}"
-        if unfed := [metric.name for metric in outcome_metrics(self.contract) if self._number_of(metric) is None]:
-            yield f"  no column for the metrics: {', '.join(unfed)}"
+        if without_column := [
+            metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None
+        ]:
+            yield f"  no column for the metrics: {', '.join(without_column)}"
 
     def spool(self, spool: Spool, skip: Skip, lose_cell: Reject) -> None:
         """Add the events. A row is skipped if its unit, variation or time is bad; a bad number only loses its value."""
@@ -110,13 +112,13 @@ class TableImport:
             raise no_variation(self.layout)
 
         is_good = " AND ".join(["true", *self._skip_rows(skip)])
-        self._report_cells(is_good, lose_cell)
+        self._report_bad_cells(is_good, lose_cell)
         self._parse_rows(is_good)
         if self.is_exposed:
-            spool.add_query(self._events(self._exposure(), "true"))
+            spool.add_query(self._events_query(self._exposure_entry(), "true"))
         for event, fields in self._outcome_fields().items():
             entry = self._entry("outcome", event, fields | self._condition_fields(event))
-            spool.add_query(self._events(entry, self._happened(event, fields)))
+            spool.add_query(self._events_query(entry, self._has_outcome_sql(event, fields)))
         self.layout.sheet.connection.execute("DROP TABLE parsed")
 
     @property
@@ -125,11 +127,11 @@ class TableImport:
 
     @cached_property
     def _cells(self) -> dict[str, str]:
-        """The column of `parsed` for each number."""
-        return {name: f"n{place}" for place, name in enumerate(sorted(self.layout.numbers, key=snake_case))}
+        """Maps each numeric column to its name in the table `parsed`."""
+        return {name: f"n{index}" for index, name in enumerate(sorted(self.layout.numbers, key=snake_case))}
 
-    def _number_of(self, metric: Metric) -> str | None:
-        """Return the number that a metric reads: the one named as its field, or else as the metric."""
+    def _column_of(self, metric: Metric) -> str | None:
+        """Return the numeric column that has the name of the metric's field, or else of the metric."""
         names = {snake_case(name): name for name in self.layout.numbers}
         return names.get(snake_case(metric.field or metric.event)) or names.get(snake_case(metric.name))
 
@@ -141,7 +143,8 @@ class TableImport:
         for role in ("unit", "time", "variation"):
             reading = layout.roles.get(role)
             if role == "variation" and self.is_exposed:
-                cell, is_bad = layout.variation, f"{self.variation} IS NULL"
+                cell = layout.variation
+                is_bad = f"{self.variation} IS NULL"
             elif reading is not None:
                 cell = reading.column.cell
                 is_bad = f"{reading.value if reading.misfits else cell} IS NULL"
@@ -158,7 +161,7 @@ class TableImport:
                     skip(SkippedRow(BadRow(file, line, reason), kind, *names))
             yield f"NOT ({is_bad})"
 
-    def _report_cells(self, is_good: str, lose_cell: Reject) -> None:
+    def _report_bad_cells(self, is_good: str, lose_cell: Reject) -> None:
         for name in sorted(self.read_numbers):
             reading = self.layout.numbers[name].reading
             cell = reading.column.cell
@@ -175,10 +178,10 @@ class TableImport:
             f"{layout.value('unit')}::VARCHAR AS unit",
             f"{layout.variation if self.is_exposed else 'NULL::VARCHAR'} AS named",
             f"{self.variation} AS variation",
-            f"epoch_us({self._time()}) AS time",
+            f"epoch_us({self._time_sql()}) AS time",
             f"nullif({layout.value('model')}::VARCHAR, {self.variation}) AS model",
             f"{failed} AS failed",
-            *(f"{column.text} AS a{place}" for place, column in enumerate(self.attribute_columns.values())),
+            *(f"{column.text} AS a{index}" for index, column in enumerate(self.attribute_columns.values())),
         ]
         content = ["unit", "named", "time"]
         for name, cell in self._cells.items():
@@ -198,8 +201,8 @@ class TableImport:
                 FROM (SELECT file, line, {", ".join(columns)} FROM {layout.sheet.rows} WHERE {is_good})
             )""")
 
-    def _time(self) -> str:
-        """Return a row's time. The date of a separate outcome counts as its end, so that it follows its exposure."""
+    def _time_sql(self) -> str:
+        """Return a row's time. A separate outcome with only a date gets the end of that day, after its exposure."""
         time = self.layout.value("time", f"make_timestamptz({self._default_time})")
         if self.is_exposed or self._has_times_of_day():
             return time
@@ -211,9 +214,9 @@ class TableImport:
             return False
         return bool(self.layout.sheet.select("line", f"WHERE NOT {is_midnight(time.column.cell, time.value)} LIMIT 1"))
 
-    def _exposure(self) -> EventEntry:
-        """Return the entry for exposures. They say what ran, and whether it failed, only if a column does."""
-        fields = {f"{ATTRIBUTE}{name}": f"a{place}" for place, name in enumerate(self.attribute_columns)}
+    def _exposure_entry(self) -> EventEntry:
+        """Return the entry for exposures. They have `modelRoute` and `failed` only if the table has such columns."""
+        fields = {f"{ATTRIBUTE}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
         if "failed" in self.layout.roles:
@@ -223,10 +226,10 @@ class TableImport:
         return self._entry("exposure", _EXPOSURE, fields, assignmentUnit=kind_of_unit)
 
     def _outcome_fields(self) -> dict[str, dict[str, str]]:
-        """Return the numbers of each outcome. Those that no metric reads are kept for metrics that are added later."""
+        """Return the numeric fields of each outcome event. Unused columns are kept for metrics that are added later."""
         events: dict[str, dict[str, str]] = {}
         for metric in outcome_metrics(self.contract):
-            if name := self._number_of(metric):
+            if name := self._column_of(metric):
                 events.setdefault(metric.event, {})[metric.field or metric.name] = self._cells[name]
         for name, cell in self._cells.items():
             if name not in self.read_numbers:
@@ -237,10 +240,10 @@ class TableImport:
         """Return the columns that the conditions of an outcome's metrics read, as its attributes."""
         metrics = [metric for metric in outcome_metrics(self.contract) if metric.event == event]
         named = {condition.field for metric in metrics for condition in metric.where}
-        return {f"{ATTRIBUTE}{name}": f"a{place}" for place, name in enumerate(self.attribute_columns) if name in named}
+        return {f"{ATTRIBUTE}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns) if name in named}
 
-    def _happened(self, event: str, fields: Mapping[str, str]) -> str:
-        """Return which rows have an outcome. Where a metric counts the event itself, 0 means that there was none."""
+    def _has_outcome_sql(self, event: str, fields: Mapping[str, str]) -> str:
+        """Return the condition for rows with this outcome. If a metric counts the event itself, 0 means no event."""
         for metric in outcome_metrics(self.contract):
             if metric.event == event and metric.field is None and metric.name in fields:
                 return f"{fields[metric.name]} > 0"
@@ -254,7 +257,7 @@ class TableImport:
             constants["flagKey"] = self.contract.flag_key
         return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
 
-    def _events(self, entry: EventEntry, condition: str) -> str:
+    def _events_query(self, entry: EventEntry, condition: str) -> str:
         """Return a query of the entry's events, with the columns of the spool."""
         event = str(entry.set["event"])
         flag_key = literal(self.contract.flag_key) if self.is_exposed else "NULL"

@@ -1,4 +1,4 @@
-"""Finds the variations among the names that a table has, in whatever spelling."""
+"""Matches the variation names in a table to variations, ignoring differences in spelling."""
 
 import unicodedata
 from collections import Counter
@@ -21,24 +21,24 @@ _STRAY_ROWS: Final = 10
 def count_variations(layouts: Iterable[TableLayout]) -> Counter[str]:
     """Count the rows of each variation, under its most frequent spelling.
 
-    A name of a few stray rows is none: those rows are skipped, and count as missing.
+    A name with under 1% of the rows and under ten rows is not a variation. Its rows are skipped, and count as missing.
     """
     rows = sum((layout.variation_counts(MOST_NAMES) for layout in layouts), Counter[str]())
     spellings: dict[str, str] = {}
     merged = Counter[str]()
     for name, count in rows.most_common():
-        merged[spellings.setdefault(_folded(name), name)] += count
-    fewest = min(_STRAY_SHARE * merged.total(), _STRAY_ROWS)
-    kept = Counter({name: count for name, count in merged.items() if count >= fewest})
-    return kept if len(kept) > 1 else merged
+        merged[spellings.setdefault(_normalize(name), name)] += count
+    min_rows = min(_STRAY_SHARE * merged.total(), _STRAY_ROWS)
+    frequent = Counter({name: count for name, count in merged.items() if count >= min_rows})
+    return frequent if len(frequent) > 1 else merged
 
 
 def match_variations(layout: TableLayout, contract: Contract) -> dict[str, str]:
-    """Return the flag's variations by the names in a table, which may also be what a variation serves."""
+    """Map the names in a table to the flag's variations. A name may also be a variation's value or model."""
     routes = contract.variations
     variations = {}
     for name in layout.variation_counts(MOST_NAMES):
-        respelt = [key for key in routes if _folded(key) == _folded(name)]
+        respelt = [key for key in routes if _normalize(key) == _normalize(name)]
         by_model = [key for key, route in routes.items() if route.model_pattern and route.accepts_model(name)]
         matches = [name] if name in routes else serving(contract, name) or respelt or by_model
         if len(matches) == 1:
@@ -47,13 +47,13 @@ def match_variations(layout: TableLayout, contract: Contract) -> dict[str, str]:
 
 
 def respell(layout: TableLayout, variations: Iterable[str]) -> dict[str, str]:
-    """Return these variations by the names in a table."""
-    known = {_folded(name): name for name in variations}
-    return {name: known[_folded(name)] for name in layout.variation_counts(MOST_NAMES) if _folded(name) in known}
+    """Map the spellings in a table to these variations."""
+    known = {_normalize(name): name for name in variations}
+    return {name: known[_normalize(name)] for name in layout.variation_counts(MOST_NAMES) if _normalize(name) in known}
 
 
 def lookup(name: str, variations: Mapping[str, str]) -> str:
-    """Return the variation of a name in SQL, or NULL."""
+    """Return SQL that maps the expression `name` to its variation, or to NULL."""
     cases = [f"WHEN {literal(key)} THEN {literal(value)}" for key, value in variations.items()]
     return f"CASE {name} {' '.join(cases)} END" if cases else "NULL::VARCHAR"
 
@@ -64,6 +64,6 @@ def no_variation(layout: TableLayout) -> UnreadableTable:
     return UnreadableTable(f"{layout.sheet.name} has no column for the variation among: {titles}; {fix}")
 
 
-def _folded(name: str) -> str:
+def _normalize(name: str) -> str:
     words = unicodedata.normalize("NFKC", name).casefold().replace("_", " ").split()
     return " ".join(words).strip(".*") or name

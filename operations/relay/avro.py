@@ -1,4 +1,4 @@
-"""Reads Avro records as leniently as Java does, so that a field which is not mapped never refuses one."""
+"""Reads Avro records as leniently as Java does, so that an unmapped field never makes a record unreadable."""
 
 import io
 import json
@@ -11,16 +11,16 @@ from fastavro.read import LOGICAL_READERS
 
 from contracts.record_paths import TYPE
 
-_OURS: Final = "evidence-"  # before logical types: fastavro has one table of them for the whole process
+_TYPE_PREFIX: Final = "evidence-"  # keeps our logical types apart, since fastavro registers them for the whole process
 
 
 def avro_reader(text: str, imports: Mapping[str, str]) -> Callable[[bytes], object]:
-    """Return what reads a payload, given its schema and those that it refers to."""
+    """Return a function that decodes a payload, given its schema and the schemas that it imports."""
     named: dict[str, Any] = {}
     for imported in imports.values():
         fastavro.parse_schema(json.loads(imported, object_hook=_adapt), named)
 
-    # fastavro resolves references only below a record. One with a single field has the same bytes as that field.
+    # fastavro resolves references only inside a record. A record with a single field has the same bytes as that field.
     field = {"name": "value", "type": json.loads(text, object_hook=_adapt)}
     schema = fastavro.parse_schema({"type": "record", "name": "EvidenceRoot", "fields": [field]}, named)
 
@@ -34,9 +34,9 @@ def avro_reader(text: str, imports: Mapping[str, str]) -> Callable[[bytes], obje
 def _adapt(node: dict[str, Any]) -> dict[str, Any]:
     node.pop("default", None)  # a writer's defaults are never used, and registries accept invalid ones
     if "logicalType" in node:
-        node["logicalType"] = f"{_OURS}{node['logicalType']}"
+        node["logicalType"] = f"{_TYPE_PREFIX}{node['logicalType']}"
     if node.get("type") == "record" and "fields" in node:
-        constant = {"type": "null", "logicalType": f"{_OURS}name", "text": node["name"].rpartition(".")[2]}
+        constant = {"type": "null", "logicalType": f"{_TYPE_PREFIX}name", "text": node["name"].rpartition(".")[2]}
         node["fields"].append({"name": TYPE, "type": constant})  # null takes no bytes
     return node
 
@@ -49,6 +49,6 @@ def _read_or_keep(read: Callable[..., object], value: object, *schemas: object) 
 
 
 LOGICAL_READERS.update(
-    {name.replace("-", f"-{_OURS}", 1): partial(_read_or_keep, read) for name, read in LOGICAL_READERS.items()}
+    {name.replace("-", f"-{_TYPE_PREFIX}", 1): partial(_read_or_keep, read) for name, read in LOGICAL_READERS.items()}
 )
-LOGICAL_READERS[f"null-{_OURS}name"] = lambda _value, schema, _reader: schema and schema["text"]
+LOGICAL_READERS[f"null-{_TYPE_PREFIX}name"] = lambda _value, schema, _reader: schema and schema["text"]

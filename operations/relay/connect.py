@@ -1,4 +1,4 @@
-"""Reads what Kafka Connect and Debezium write in their own ways."""
+"""Reads the logical types and the change records of Kafka Connect and Debezium."""
 
 import base64
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ def is_row_change(record: Fields) -> bool:
 
 
 def _convert(value: Any, schema: Any) -> object:  # noqa: ANN401 - whatever a record holds
-    """Return a value that does not fit its schema as it is: it may not be mapped."""
+    """Convert a value by its schema. A value that does not fit is returned unchanged, since it may be unmapped."""
     with suppress(ArithmeticError, LookupError, TypeError, ValueError):
         match value, schema:
             case str(), {"name": "org.apache.kafka.connect.data.Decimal"}:

@@ -1,4 +1,4 @@
-"""Compares what a retry gives with what the three topics already have, so that no record counts twice or in two forms.
+"""Compares a retry's events with the published events, so that no record counts twice or in two forms.
 
 An event keeps the ID under which it was first published: version 0.3.0 numbered IDs by the entries that matched.
 """
@@ -22,10 +22,10 @@ from pipeline.runtime.settings import Settings
 log = logging.getLogger(__name__)
 
 SOURCE_HEADER: Final = "evidence.source"
-"""Has the ID of the record that a relayed outcome comes from."""
+"""The header with the ID of the source record of a relayed outcome."""
 
 _TABLES: Final = """
-    CREATE TABLE published (subject, id, stem, source, value, is_given DEFAULT 0, PRIMARY KEY (subject, id));
+    CREATE TABLE published (subject, id, stem, source, value, is_retried DEFAULT 0, PRIMARY KEY (subject, id));
     CREATE INDEX stems ON published (subject, stem);
     CREATE TABLE retried (source PRIMARY KEY);
 """
@@ -37,7 +37,7 @@ class Corrections:
 
     def __init__(self, now: int) -> None:
         self.uncorrected = 0
-        """Changed events whose first form stays in force."""
+        """The number of changed events that cannot be corrected, so that their first form still counts."""
         self._now = now
         self._database = sqlite3.connect("")
         self._database.executescript(_TABLES)
@@ -58,25 +58,25 @@ class Corrections:
             self._add(kinds[message.topic()], message)
 
     def revise(self, events: list[MappedEvent]) -> None:
-        """Give a record's events their earlier IDs, and changed outcomes a version."""
+        """Give a record's events the IDs that they were published with, and give changed outcomes a new version."""
         taken: set[int] = set()
         for event in events:
-            for row, event_id, value, is_given in self._earlier_forms(event):
+            for row, event_id, value, is_retried in self._earlier_forms(event):
                 if row not in taken:
                     taken.add(row)
                     event.fields["eventId"] = event_id
-                    if not is_given:  # of several records with one ID, the first counts
+                    if not is_retried:  # of several records with one ID, the first counts
                         self._correct(event, msgspec.json.decode(value))
-                    self._database.execute("UPDATE published SET is_given = 1 WHERE rowid = ?", [row])
+                    self._database.execute("UPDATE published SET is_retried = 1 WHERE rowid = ?", [row])
                     break
 
     def note_complete(self, record_id: str) -> None:
-        """Note that a record has given all its events."""
+        """Note that all events of a record were mapped without a problem."""
         self._database.execute("INSERT OR IGNORE INTO retried VALUES (?)", [record_id])
 
     def retractions(self) -> Iterator[MappedEvent]:
-        """Yield a deletion for each outcome that its record no longer gives."""
-        query = "SELECT value FROM published JOIN retried USING (source) WHERE NOT is_given"
+        """Yield a deletion for each published outcome that its source record no longer maps to."""
+        query = "SELECT value FROM published JOIN retried USING (source) WHERE NOT is_retried"
         for (value,) in self._database.execute(query):
             event = MappedEvent("outcome", msgspec.json.decode(value))
             if event.flag:
@@ -97,18 +97,18 @@ class Corrections:
         source = (dict(message.headers() or ()).get(SOURCE_HEADER) or b"").decode(errors="replace")
         stem = None if source else _NUMBERED.sub("", event_id)
         conflict = "REPLACE" if VERSION in event.fields else "IGNORE"
-        row = (_subject(event), event_id, stem, source, message.value())
+        row = (_id_scope(event), event_id, stem, source, message.value())
         self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
 
     def _earlier_forms(self, event: MappedEvent) -> Iterator[tuple[int, str, bytes, int]]:
-        """Yield the event as it was published with the same ID, and then with those that version 0.3.0 gave."""
+        """Yield the published forms of an event: first by its ID, then by the IDs that version 0.3.0 used."""
         event_id = event.fields["eventId"]
         searches = [("id", event_id)]
         if SEQUENCE not in event.fields:
             searches += [("id", event.given_id), ("stem", event.given_id)]
         for column, wanted in searches:
-            query = f"SELECT rowid, id, value, is_given FROM published WHERE subject = ? AND {column} = ? ORDER BY id"  # noqa: S608 - our own names
-            yield from self._database.execute(query, [_subject(event), wanted]).fetchall()
+            query = f"SELECT rowid, id, value, is_retried FROM published WHERE subject = ? AND {column} = ? ORDER BY id"  # noqa: S608 - our own names
+            yield from self._database.execute(query, [_id_scope(event), wanted]).fetchall()
 
     def _correct(self, event: MappedEvent, earlier: dict[str, Any]) -> None:
         fields = msgspec.to_builtins(event.fields)
@@ -116,11 +116,11 @@ class Corrections:
             return
         if event.kind == "outcome":
             event.fields[VERSION] = self._now
-        # A flag's events are copies only within one metric window.
+        # Events with a flag are deduplicated only within one metric window.
         if event.kind != "outcome" or (event.flag and fields["timestamp"] != earlier.get("timestamp")):
             self.uncorrected += 1
 
 
-def _subject(event: MappedEvent) -> str:
-    """Return within what an ID is unique."""
+def _id_scope(event: MappedEvent) -> str:
+    """Return the scope within which an event ID is unique."""
     return ascii((event.kind, event.name, event.flag, event.fields.get("unitId")))

@@ -30,12 +30,12 @@ class Formats:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def decoder(self, name: Format, user: str) -> Callable[[Message], list[Fields]]:
-        """Return what decodes a record to its objects. Raises SettingsError, which names `user`, without a registry."""
+    def decoder(self, name: Format, needed_by: str) -> Callable[[Message], list[Fields]]:
+        """Return a function that decodes a record. Raises SettingsError if it needs a registry and none is set."""
         if name == "json":
             return decode_json
         if self._settings.schema_registry_url is None:
-            raise SettingsError(f"{user} needs a schema registry; set EVIDENCE_SCHEMA_REGISTRY_URL")
+            raise SettingsError(f"{needed_by} needs a schema registry; set EVIDENCE_SCHEMA_REGISTRY_URL")
         registry = self._registry
         return lambda message: [] if message.value() is None else _objects(registry.decode(name, message))
 
@@ -78,7 +78,7 @@ class Formats:
 
 
 def decode_json(message: Message) -> list[Fields]:
-    """Return the object in a record, or those of an array; none for a tombstone. Raises Unreadable."""
+    """Return a record's object, or the objects in its array; nothing for a tombstone. Raises UnreadableRecord."""
     value = message.value()
     if value is None:
         return []
@@ -118,7 +118,7 @@ def _decode_leniently(value: bytes) -> object:
 
 
 def _objects(content: Any) -> list[Fields]:  # noqa: ANN401 - whatever a record holds
-    # An outbox has its payload as JSON text.
+    # An outbox table stores its payload as JSON text.
     objects: list[Any] = [None] if content is None else elements_of(content)
     if not all(hasattr(element, "keys") for element in objects):
         raise Unreadable("the value is neither an object nor an array of objects")

@@ -27,7 +27,7 @@ def framed(message: Message, part: Part) -> bytes:
 
 
 def split_frame(message: Message, part: Part) -> tuple[bytes, bytes]:
-    """Return the magic byte with the schema's ID, and the rest. Raises Unreadable."""
+    """Return the magic byte with the schema's ID, and the rest. Raises UnreadableRecord."""
     content = framed(message, part)
     payload = unframed(content)
     if payload is None or len(content) - len(payload) not in {5, 17} or content.startswith(_EIGHT_BYTE_ID):
@@ -37,7 +37,7 @@ def split_frame(message: Message, part: Part) -> tuple[bytes, bytes]:
 
 
 def refuse_other_framings(message: Message) -> None:
-    """Raise Unreadable if the value has a known framing other than Confluent's."""
+    """Raise UnreadableRecord if the value has a known framing other than Confluent's."""
     value = message.value() or b""
     if value.startswith(_EIGHT_BYTE_ID) or any(name.startswith("apicurio.") for name, _ in message.headers() or ()):
         framing = "Apicurio's own framing"

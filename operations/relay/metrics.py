@@ -12,7 +12,7 @@ from pipeline.telemetry.metrics import Definition
 from pipeline.telemetry.monitor import Monitor, Sample
 
 PORT: Final = 6065
-"""Unless `EVIDENCE_WEB_PORT` is set; a worker on the same host needs its own default."""
+"""The default for `EVIDENCE_WEB_PORT`. It differs from the worker's, so that both can run on one host."""
 
 RELAY_METRICS: Final[Mapping[str, Definition]] = {
     "evidence_relay_records_total": Definition("counter", ("topic",), "Records read from a source topic."),
@@ -34,7 +34,7 @@ RELAY_METRICS: Final[Mapping[str, Definition]] = {
 
 
 class RelayMetrics:
-    """Reads a relay that runs in another thread; so it copies each collection before it iterates."""
+    """Collects the metrics of a relay. The relay runs in another thread, so collections are copied before iterating."""
 
     def __init__(self, relay: Relay) -> None:
         self._relay = relay

@@ -46,10 +46,10 @@ class MessageFields(Mapping[str, Any]):
             return None
         value = getattr(self._message, name)
         if not field.is_repeated:
-            return _converted(field, value)
+            return _to_python(field, value)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
-            return {str(key): _converted(field.message_type.fields_by_name["value"], value[key]) for key in value}
-        return [_converted(field, element) for element in value]
+            return {str(key): _to_python(field.message_type.fields_by_name["value"], value[key]) for key in value}
+        return [_to_python(field, element) for element in value]
 
     def __iter__(self) -> Iterator[str]:
         return iter([*self._message.DESCRIPTOR.fields_by_name, TYPE])
@@ -59,10 +59,10 @@ class MessageFields(Mapping[str, Any]):
 
 
 def protobuf_reader(schema: str, imports: Mapping[str, str]) -> Callable[[bytes], MessageFields]:
-    """Return what reads message indexes and a payload. Schemas are serialized file descriptors, in Base64."""
+    """Return a function that decodes message indexes and a payload. Schemas are file descriptors in Base64."""
     pool = descriptor_pool.DescriptorPool()
     files = {name: _descriptor(name, text) for name, text in {**imports, _ROOT: schema}.items()}
-    _add(pool, _ROOT, files, set())
+    _add_file(pool, _ROOT, files, set())
 
     @cache
     def message_class(indexes: tuple[int, ...]) -> Any:  # noqa: ANN401 - a generated class
@@ -115,7 +115,7 @@ def _repair(message: Any) -> None:  # noqa: ANN401 - a generated class
             field.label = field.LABEL_REPEATED
 
 
-def _add(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -> None:  # noqa: ANN401 - untyped
+def _add_file(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -> None:  # noqa: ANN401 - untyped
     """Add a file to the pool after its imports."""
     if name in added:
         return
@@ -124,7 +124,7 @@ def _add(pool: Any, name: str, files: Mapping[str, Any], added: set[str]) -> Non
     if file is None:
         file = FileDescriptorProto.FromString(descriptor_pool.Default().FindFileByName(name).serialized_pb)
     for imported in file.dependency:
-        _add(pool, imported, files, added)
+        _add_file(pool, imported, files, added)
     pool.Add(file)
 
 
@@ -138,7 +138,7 @@ def _varint(data: bytes, start: int) -> tuple[int, int]:
     raise ValueError("not a message index")
 
 
-def _converted(field: Any, value: Any) -> object:  # noqa: ANN401 - untyped
+def _to_python(field: Any, value: Any) -> object:  # noqa: ANN401 - untyped
     if field.enum_type is not None:
         named = field.enum_type.values_by_number.get(value)
         return value if named is None else named.name

@@ -1,4 +1,4 @@
-"""Publishes the events of source records to our three topics, and a dead letter for each record that gives none."""
+"""Publishes the events of source records to our three topics, and a dead letter for each record that fails."""
 
 import logging
 from collections import Counter
@@ -26,11 +26,11 @@ from sinks.relay_losses import RelayLetter
 
 log = logging.getLogger(__name__)
 
-_LARGEST: Final = 900_000  # bytes of an event; brokers accept a million by default
+_MAX_EVENT_BYTES: Final = 900_000  # brokers accept a million by default
 _LETTER_RETENTION_MS: Final = 30 * 24 * 3_600_000
-_MOST_REASONS: Final = 100  # that are counted by themselves; schema IDs in them come from records
-_MOST_LOST: Final = 500  # different events in one dead letter, which must fit into a record
-_SILENCE_POLLS: Final = 100
+_MAX_REASONS: Final = 100  # reasons quote schema IDs from records, so their number is unbounded
+_MAX_LOST_EVENTS: Final = 500  # per dead letter, which must fit into a record
+_POLLS_BEFORE_WARNING: Final = 100
 
 encode_event: Final = msgspec.json.Encoder().encode
 
@@ -48,14 +48,14 @@ class Tally:
 
 
 class Publisher:
-    """One idempotent producer. Events get the current time as record time: Kafka would expire old ones at once."""
+    """An idempotent producer. Records get the current time, since Kafka would expire old records at once."""
 
     def __init__(self, settings: Settings, admin: AdminClient, give_up: Callable[[], bool]) -> None:
         """Create the topic of dead letters if it is missing. Waiting for brokers ends once `give_up()` is true."""
         self.tallies: dict[str, Tally] = {}
         self._topics = dict(zip(KINDS, settings.topics, strict=True))
         self._letter_topic = relay_dead_letter_topic(settings)
-        self._largest = min(settings.max_value_bytes, _LARGEST)
+        self._max_event_bytes = min(settings.max_value_bytes, _MAX_EVENT_BYTES)
         self._give_up = give_up
         self._refusal: str | None = None
         _create_letter_topic(admin, self._letter_topic)
@@ -77,7 +77,7 @@ class Publisher:
         return self.tallies.setdefault(topic, Tally())
 
     def relay(self, source: Source, message: Message, tally: Tally, corrections: Corrections | None = None) -> Mapped:
-        """Queue what a record gives. Raises RegistryUnavailable before it queues anything."""
+        """Queue a record's events, and any dead letter. Raises RegistryUnavailable before it queues anything."""
         mapped = source.read(message)
         problem = mapped.problem
         lost = [*mapped.lost]
@@ -99,20 +99,21 @@ class Publisher:
 
         tally.records += 1
         if problem is not None:
-            place = (message.topic(), message.partition(), message.offset())
-            self.refuse(RelayLetter(*place, message.timestamp()[1], problem, (*dict.fromkeys(lost),)[:_MOST_LOST]))
+            position = (message.topic(), message.partition(), message.offset())
+            distinct_lost = tuple(dict.fromkeys(lost))[:_MAX_LOST_EVENTS]
+            self.refuse(RelayLetter(*position, message.timestamp()[1], problem, distinct_lost))
         elif not mapped.events:
             tally.skipped += 1
         return mapped
 
     def publish(self, event: MappedEvent, source: str) -> str | None:
-        """Queue an event of the record with this ID, or return why that is not possible."""
+        """Queue an event, or return why that is not possible. `source` is the ID of its source record."""
         try:
             value = encode_event(event.fields)
         except ValueError:
             return "a mapped text is not valid Unicode"
-        if len(value) > self._largest:
-            return f"an event has more than {self._largest:,} bytes; map fewer fields"
+        if len(value) > self._max_event_bytes:
+            return f"an event has more than {self._max_event_bytes:,} bytes; map fewer fields"
         headers = {SOURCE_HEADER: source} if event.kind == "outcome" else None
         self._produce(self._topics[event.kind], value, event.fields["unitId"], headers)
         return None
@@ -120,7 +121,7 @@ class Publisher:
     def refuse(self, letter: RelayLetter) -> None:
         """Queue a dead letter, and log the first one for each reason."""
         reasons = self.tally(letter.topic).dead_letters
-        reason = letter.reason if letter.reason in reasons or len(reasons) < _MOST_REASONS else "other reasons"
+        reason = letter.reason if letter.reason in reasons or len(reasons) < _MAX_REASONS else "other reasons"
         if reason not in reasons:
             log.warning("%s is not relayed: %s; further such records are counted", letter.position, safe(letter.reason))
         reasons[reason] += letter.records
@@ -135,7 +136,7 @@ class Publisher:
         polls = 0
         while self._wait():
             polls += 1
-            if polls == _SILENCE_POLLS:
+            if polls == _POLLS_BEFORE_WARNING:
                 log.warning("no broker accepts the relayed events; waiting")
 
     def close(self) -> None:
@@ -149,7 +150,7 @@ class Publisher:
             except BufferError:
                 self.flush()
             except KafkaException as error:
-                raise _refused(f"{topic}: {error.args[0].str()}") from None
+                raise _publish_error(f"{topic}: {error.args[0].str()}") from None
             else:
                 return
 
@@ -158,9 +159,9 @@ class Publisher:
         try:
             waiting: int = self._producer.flush(POLL_S)
         except KafkaException as error:
-            raise _refused(error.args[0].str()) from None
+            raise _publish_error(error.args[0].str()) from None
         if self._refusal is not None:
-            raise _refused(self._refusal)
+            raise _publish_error(self._refusal)
         if waiting and self._give_up():
             raise KafkaUnavailable("no broker has accepted the last events; the next relay publishes them again")
         return waiting
@@ -170,7 +171,7 @@ class Publisher:
             self._refusal = f"{message.topic()}: {error.str()}"
 
 
-def _refused(cause: str) -> KafkaError:
+def _publish_error(cause: str) -> KafkaError:
     return KafkaError(f"cannot publish ({cause}); check the topic and the right to write to it, and start again")
 
 

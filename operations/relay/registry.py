@@ -1,7 +1,7 @@
 """Decodes Avro and Protobuf records by the schemas of a Confluent-compatible registry.
 
 Each record is read with the schema that wrote it, so schemas may evolve. fastavro and protobuf are called directly:
-Confluent's deserializers take three times as long, and that for Protobuf needs generated classes.
+Confluent's deserializers take three times as long, and its Protobuf deserializer needs generated classes.
 A bearer token is set on the private `_rest_client` of Confluent's client.
 """
 
@@ -24,11 +24,11 @@ from operations.relay.protobuf import protobuf_reader
 from pipeline.runtime.settings import Settings
 
 RETRY_S: Final = 2.0
-"""Between requests to a registry that fails."""
+"""The pause between requests to a failing registry."""
 
 _TIMEOUT_S: Final = 5
-_UNKNOWN_S: Final = 60.0  # between requests for a schema that the registry lacks
-_MOST_UNKNOWN: Final = 1_000
+_UNUSABLE_RETRY_S: Final = 60.0  # between requests for a schema that the registry lacks
+_MAX_UNUSABLE_SCHEMAS: Final = 1_000
 _NOT_FOUND: Final = {40401, 40402, 40403}  # the registry's codes for a subject, a version and a schema
 _FORMATS: Final[Mapping[str, Format]] = {"AVRO": "avro", "PROTOBUF": "protobuf", "JSON": "json"}
 
@@ -36,14 +36,14 @@ Reader = Callable[[bytes], object]
 
 
 class _SchemaId(NamedTuple):
-    """An ID is unique only within a context of the registry, which finds that by the subject."""
+    """A schema ID with its subject. IDs are unique only within a registry context, which the subject determines."""
 
     subject: str
     frame: bytes
 
 
 class Registry:
-    """The schemas of one registry, each fetched once."""
+    """Decodes records with the schemas of one registry. Fetches each schema once."""
 
     def __init__(self, settings: Settings) -> None:
         """Connect to nothing yet. Raises SettingsError for certificates that cannot be used."""
@@ -66,62 +66,62 @@ class Registry:
         self._outage = (0.0, "")
 
     def decode(self, name: Format, message: Message, part: Part = "value") -> object:
-        """Return the content of a record. Raises Unreadable or RegistryUnavailable."""
+        """Return the content of a record. Raises UnreadableRecord or RegistryUnavailable."""
         schema_id, payload = _split(message, part)
         read = self._readers.get((name, schema_id)) or self._load(name, schema_id)
         try:
             return read(payload)
         except Exception as error:  # noqa: BLE001 - many types, whose texts may quote the record
             raise Unreadable(
-                f"the value does not fit its schema {_shown(schema_id)} ({type(error).__name__})"
+                f"the value does not fit its schema {_id_text(schema_id)} ({type(error).__name__})"
             ) from None
 
     def format_of(self, message: Message, part: Part = "value") -> Format:
-        """Return the format of a record's schema. Raises Unreadable or RegistryUnavailable."""
+        """Return the format of a record's schema. Raises UnreadableRecord or RegistryUnavailable."""
         schema_id, _ = _split(message, part)
         if schema_id not in self._formats:
-            self._formats[schema_id] = _format(self._schema(schema_id, "json"))
+            self._formats[schema_id] = _format(self._fetch_schema(schema_id, "json"))
         return self._formats[schema_id]
 
     def _load(self, name: Format, schema_id: _SchemaId) -> Reader:
-        until, why = self._unusable.get((name, schema_id), (0.0, ""))
+        until, problem = self._unusable.get((name, schema_id), (0.0, ""))
         if time.monotonic() < until:
-            raise Unreadable(why)
+            raise Unreadable(problem)
         try:
             reader = self._compile(name, schema_id)
         except Unreadable as error:
-            if len(self._unusable) >= _MOST_UNKNOWN:
+            if len(self._unusable) >= _MAX_UNUSABLE_SCHEMAS:
                 self._unusable.clear()
-            self._unusable[name, schema_id] = (time.monotonic() + _UNKNOWN_S, str(error))
+            self._unusable[name, schema_id] = (time.monotonic() + _UNUSABLE_RETRY_S, str(error))
             raise
         self._readers[name, schema_id] = reader
         return reader
 
     def _compile(self, name: Format, schema_id: _SchemaId) -> Reader:
-        schema = self._schema(schema_id, name)
+        schema = self._fetch_schema(schema_id, name)
         if _format(schema) != name:
-            raise Unreadable(f"the schema {_shown(schema_id)} is not {name}; set format: {_format(schema)}")
-        imports = self._imports(schema, name)
+            raise Unreadable(f"the schema {_id_text(schema_id)} is not {name}; set format: {_format(schema)}")
+        imports = self._fetch_imports(schema, name)
         try:
             return (avro_reader if name == "avro" else protobuf_reader)(schema.schema_str, imports)
         except Unreadable:
             raise
         except Exception as error:  # noqa: BLE001 - many types
-            raise Unreadable(f"the schema {_shown(schema_id)} cannot be used: {error}") from None
+            raise Unreadable(f"the schema {_id_text(schema_id)} cannot be used: {error}") from None
 
-    def _schema(self, schema_id: _SchemaId, name: Format) -> Schema:
-        what = f"schema {_shown(schema_id)}"
+    def _fetch_schema(self, schema_id: _SchemaId, name: Format) -> Schema:
+        description = f"schema {_id_text(schema_id)}"
 
         def request(form: str | None) -> Schema:
-            self._client.clear_caches()  # they do not tell a schema's text from its compiled form
+            self._client.clear_caches()  # the caches confuse a schema's text with its compiled form
             if schema_id.frame[0] == 0:
                 try:
-                    return self._client.get_schema(int(_shown(schema_id)), schema_id.subject, fmt=form)
+                    return self._client.get_schema(int(_id_text(schema_id)), schema_id.subject, fmt=form)
                 except SchemaRegistryError as error:
                     if error.error_code not in _NOT_FOUND:
                         raise
-                return self._client.get_schema(int(_shown(schema_id)), fmt=form)  # its subject is not the topic's
-            return self._client.get_schema_by_guid(_shown(schema_id), fmt=form)
+                return self._client.get_schema(int(_id_text(schema_id)), fmt=form)  # its subject is not the topic's
+            return self._client.get_schema_by_guid(_id_text(schema_id), fmt=form)
 
         def request_compiled() -> Schema:
             try:
@@ -129,52 +129,52 @@ class Registry:
             except SchemaRegistryError as error:
                 is_internal = error.http_status_code == HTTPStatus.INTERNAL_SERVER_ERROR
                 if name == "protobuf" and is_internal and request(None).references:
-                    problem = f"the registry cannot compile the Protobuf {what}, which has references"
+                    problem = f"the registry cannot compile the Protobuf {description}, which has references"
                     raise Unreadable(f"{problem}; with Karapace, put all messages into one file") from None
                 raise
 
-        return self._ask(what, request_compiled)
+        return self._request(description, request_compiled)
 
-    def _imports(self, schema: Schema, name: Format) -> dict[str, str]:
-        """Return the texts of all schemas that one refers to, by name, each after those that it needs."""
+    def _fetch_imports(self, schema: Schema, name: Format) -> dict[str, str]:
+        """Return by name the texts of all schemas that a schema refers to, in dependency order."""
         imports: dict[str, str] = {}
         for reference in schema.references or ():
-            imported = self._version(reference.subject, reference.version, name)
-            imports |= self._imports(imported, name)
+            imported = self._fetch_version(reference.subject, reference.version, name)
+            imports |= self._fetch_imports(imported, name)
             imports[reference.name] = imported.schema_str
         return imports
 
-    def _version(self, subject: str, version: int, name: Format) -> Schema:
-        return self._ask(
+    def _fetch_version(self, subject: str, version: int, name: Format) -> Schema:
+        return self._request(
             f"version {version} of {subject}",
             lambda: self._client.get_version(subject, version, deleted=True, fmt=_wire_form(name)).schema,
         )
 
-    def _ask(self, what: str, request: Callable[[], Schema]) -> Schema:
-        until, why = self._outage
+    def _request(self, description: str, request: Callable[[], Schema]) -> Schema:
+        until, problem = self._outage
         if time.monotonic() < until:
-            raise RegistryUnavailable(why)
+            raise RegistryUnavailable(problem)
         try:
             return request()
         except Unreadable:
             raise
         except SchemaRegistryError as error:
             if error.error_code in _NOT_FOUND:
-                raise Unreadable(f"the registry has no {what}") from None
+                raise Unreadable(f"the registry has no {description}") from None
             cause = f"HTTP status {error.http_status_code}"
-        except Exception as error:  # noqa: BLE001 - those of the HTTP client, and of answers that are not JSON
+        except Exception as error:  # noqa: BLE001 - errors of the HTTP client, and answers that are not JSON
             cause = str(error) or type(error).__name__
-        why = (
+        problem = (
             f"the schema registry {self._url} cannot be used ({cause}); start it, or correct EVIDENCE_SCHEMA_REGISTRY_*"
         )
-        self._outage = (time.monotonic() + RETRY_S, why)
-        raise RegistryUnavailable(why)
+        self._outage = (time.monotonic() + RETRY_S, problem)
+        raise RegistryUnavailable(problem)
 
 
 def _configuration(settings: Settings) -> dict[str, Any]:
     password = settings.schema_registry_password.get_secret_value() if settings.schema_registry_password else ""
     key_password = settings.schema_registry_ssl_key_password
-    named = {
+    options = {
         "url": settings.schema_registry_url,
         "basic.auth.user.info": settings.schema_registry_username and f"{settings.schema_registry_username}:{password}",
         "ssl.ca.location": settings.schema_registry_ssl_ca,
@@ -182,7 +182,7 @@ def _configuration(settings: Settings) -> dict[str, Any]:
         "ssl.key.location": settings.schema_registry_ssl_key,
         "ssl.key.password": key_password and key_password.get_secret_value(),
     }
-    return {name: str(value) for name, value in named.items() if value} | {"timeout": _TIMEOUT_S, "max.retries": 0}
+    return {name: str(value) for name, value in options.items() if value} | {"timeout": _TIMEOUT_S, "max.retries": 0}
 
 
 def _split(message: Message, part: Part) -> tuple[_SchemaId, bytes]:
@@ -190,7 +190,7 @@ def _split(message: Message, part: Part) -> tuple[_SchemaId, bytes]:
     return _SchemaId(f"{message.topic()}-{part}", frame), payload
 
 
-def _shown(schema_id: _SchemaId) -> str:
+def _id_text(schema_id: _SchemaId) -> str:
     frame = schema_id.frame
     return str(int.from_bytes(frame[1:])) if frame[0] == 0 else str(UUID(bytes=frame[1:]))
 

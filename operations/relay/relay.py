@@ -37,7 +37,7 @@ from sinks.relay_losses import RelayLetter
 log = logging.getLogger(__name__)
 
 COMMIT_S: Final = 2.0
-"""Between commits, looks at the source files, and attempts to reach a registry that has failed."""
+"""The interval for committing, reloading the source files, and retrying a failed registry."""
 
 PATIENCE_S: Final = 60.0
 """How long `--stop-at-end` waits for the registry."""
@@ -160,13 +160,15 @@ class Relay:
             self._warn_once(f"cannot read {message.topic() or 'the sources'}: {error.str()}")
 
     def _skip_expired(self, place: Place, partition: SourcePartition) -> None:
-        """Continue at the oldest record, after retention has overtaken the relay or the topic was recreated."""
+        """Continue at the oldest record, after unread records have expired or the topic was recreated."""
         topic, number = place
-        _, topics = self._look_up([topic])
+        _, topics = self._fetch_offsets([topic])
         first = topics[topic].first.get(number, 0) if topic in topics else 0
         self._note_expired(place, range(partition.next_offset, first))
         partition.next_offset = first
-        self._consumer.assign([TopicPartition(*at, owned.next_offset) for at, owned in self.partitions.items()])
+        self._consumer.assign(
+            [TopicPartition(*owned_place, owned.next_offset) for owned_place, owned in self.partitions.items()]
+        )
 
     def _note_expired(self, place: Place, offsets: range) -> None:
         if offsets and (source := self.sources.get(place[0])):
@@ -182,7 +184,7 @@ class Relay:
             log.warning("%s", safe(text))
 
     def _pause(self, place: Place, offset: int, error: RegistryUnavailable) -> None:
-        """Read a partition again from this offset later; the others continue."""
+        """Pause a partition, and rewind it to this offset. Other partitions continue."""
         self.partitions[place].trouble = str(error)
         self._consumer.pause([TopicPartition(*place)])
         self._consumer.seek(TopicPartition(*place, offset))
@@ -203,7 +205,7 @@ class Relay:
             log.info("the schema registry answers again")
 
     def _commit(self) -> None:
-        """Commit offsets and marks, once brokers have all that was read."""
+        """Wait until brokers have acknowledged all events, then commit the offsets with their progress marks."""
         now = self._clock.now()
         self.publisher.flush()
         offsets = []
@@ -224,15 +226,18 @@ class Relay:
             log.warning("cannot commit: %s; some records may be published twice, and count once", error.args[0].str())
 
     def _subscribe(self) -> None:
-        self._consumer.subscribe([*self.sources], on_assign=self._take, on_revoke=self._release, on_lost=self._drop)
+        self._consumer.subscribe(
+            [*self.sources], on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost
+        )
 
-    def _take(self, consumer: Consumer, assigned: list[TopicPartition]) -> None:
+    def _on_assign(self, consumer: Consumer, assigned: list[TopicPartition]) -> None:
         """Continue where the group has committed. Commit at once, so that workers know of new partitions."""
-        commits, topics = self._look_up({at.topic for at in assigned})
+        commits, topics = self._fetch_offsets({assignment.topic for assignment in assigned})
         self.partitions = {}
-        for unknown in assigned:
-            topic, number = unknown.topic, unknown.partition
-            commit = commits.get((topic, number), unknown)
+        for assignment in assigned:
+            topic = assignment.topic
+            number = assignment.partition
+            commit = commits.get((topic, number), assignment)
             first = topics[topic].first.get(number, 0) if topic in topics else 0
             if 0 <= commit.offset < first:
                 self._note_expired((topic, number), range(commit.offset, first))
@@ -245,21 +250,22 @@ class Relay:
         consumer.resume(assigned)
         self._is_assigned = True
         self._commit()
-        # Without a mark, a topic that has no source file any more holds no windows.
+
+        # Clear the progress mark of each topic whose source file is gone, so that workers stop waiting for it.
         removed = [commit for commit in commits.values() if commit.metadata and commit.topic not in self.sources]
         self._send_offsets([TopicPartition(commit.topic, commit.partition, commit.offset) for commit in removed])
         log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))
 
-    def _release(self, consumer: Consumer, revoked: list[TopicPartition]) -> None:
+    def _on_revoke(self, consumer: Consumer, revoked: list[TopicPartition]) -> None:
         if self.partitions:
             self._commit()
-        self._drop(consumer, revoked)
+        self._on_lost(consumer, revoked)
 
-    def _drop(self, _consumer: Consumer, _lost: list[TopicPartition]) -> None:
+    def _on_lost(self, _consumer: Consumer, _lost: list[TopicPartition]) -> None:
         self.partitions = {}
         self._is_assigned = False
 
-    def _look_up(self, topics: Collection[str]) -> tuple[dict[Place, TopicPartition], dict[str, TopicOffsets]]:
+    def _fetch_offsets(self, topics: Collection[str]) -> tuple[dict[Place, TopicPartition], dict[str, TopicOffsets]]:
         """Return the group's offsets and the state of topics, once the brokers answer."""
         while True:
             try:
@@ -272,7 +278,7 @@ class Relay:
                 log.warning("cannot take over partitions yet: %s", error)
 
     def _reload(self) -> None:
-        """Use changed source files; the last valid ones stay in use."""
+        """Load the source files if they have changed. If they are invalid, keep the last valid files."""
         if self._stop_at_end:
             return
         try:
@@ -288,16 +294,17 @@ class Relay:
             log.error("%s has no source files; the last valid ones stay in use", self._settings.sources)
             return
 
-        topics, self.sources = self.sources.keys(), sources
+        old_topics = self.sources.keys()
+        self.sources = sources
         log.info("the source files have changed")
-        if sources.keys() != topics:
+        if sources.keys() != old_topics:
             self._subscribe()
 
     def _report(self, progress: Callable[[int, int], None]) -> None:
         if self._stop_at_end:
-            left = sum(max(partition.end - partition.next_offset, 0) for partition in self.partitions.values())
+            remaining = sum(max(partition.end - partition.next_offset, 0) for partition in self.partitions.values())
             done = sum(tally.records for tally in self.publisher.tallies.values())
-            progress(done, done + left)
+            progress(done, done + remaining)
             return
         for source in self.sources.values():  # the first sign of a renamed field
             for field, absence in source.mapping.absent:

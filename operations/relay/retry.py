@@ -28,7 +28,7 @@ from sinks.relay_losses import RelayLetter
 log = logging.getLogger(__name__)
 
 _CLOCK_SKEW: Final = HOUR  # by which a source's clock may be ahead of the relay's
-_AT_A_TIME: Final = 200_000  # dead letters in memory
+_MAX_BATCH_LETTERS: Final = 200_000  # limits memory
 
 
 class Retry:
@@ -48,11 +48,11 @@ class Retry:
         self.corrections = Corrections(Clock().now())
 
     def dead_letters(self) -> None:
-        """Relay the records of all waiting dead letters. Those that fail again get a new one."""
+        """Relay the records of all waiting dead letters. A record that fails again gets a new dead letter."""
         self._run({}, [])
 
     def since(self, record_time: int) -> None:
-        """Relay all records since a time, in µs, and those of older dead letters."""
+        """Relay all records since a time, in µs, and the records of older dead letters."""
         topics = offsets_of(self._admin, self.sources)
         starts = offsets_since(self._settings, [*topics], record_time) if topics else {}
         ranges = {(name, number): range(start, topics[name].end[number]) for (name, number), start in starts.items()}
@@ -76,7 +76,7 @@ class Retry:
                 for letter in read_letters(self._settings, retried, ends)
                 if letter.offset not in ranges.get((letter.topic, letter.partition), ())
             )
-            while batch := {letter.position: letter for letter in islice(letters, _AT_A_TIME)}:
+            while batch := {letter.position: letter for letter in islice(letters, _MAX_BATCH_LETTERS)}:
                 self._relay_letters(batch)
             for message in read_ranges(self._settings, ranges):
                 self._relay(message)

@@ -15,7 +15,7 @@ from pipeline.flag_directory import texts_at
 from pipeline.runtime.settings import Settings
 
 _NOTHING: Final = Mapped([], None)
-_LONGEST_TOPIC: Final = 180  # characters of it in an event ID, which may have 256
+_MAX_TOPIC_LENGTH: Final = 180  # within an event ID, which may have 256 characters
 
 
 class Source:
@@ -33,7 +33,7 @@ class Source:
         self._reads_headers = any(path.startswith("$headers") for path in paths)
 
     def records(self, message: Message) -> list[Fields]:
-        """Return the decoded record, or the elements of an array. Raises Unreadable or RegistryUnavailable."""
+        """Return the decoded record, or the elements of an array. Raises UnreadableRecord or RegistryUnavailable."""
         records = self._decode(message)
         if self._reads_key or self._reads_headers:
             return [self._with_envelope(record, message) for record in records]
@@ -65,7 +65,7 @@ class Source:
 
 def record_id(message: Message) -> str:
     """Return a record's position and time. With the time, the records of a recreated topic get new IDs."""
-    return f"{message.topic()[-_LONGEST_TOPIC:]}/{message.partition()}/{message.offset()}@{message.timestamp()[1]}"
+    return f"{message.topic()[-_MAX_TOPIC_LENGTH:]}/{message.partition()}/{message.offset()}@{message.timestamp()[1]}"
 
 
 def with_envelope(record: Any, message: Message, key: object) -> Fields:  # noqa: ANN401 - ChainMap wants a mutable one

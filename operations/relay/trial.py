@@ -33,8 +33,8 @@ from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 from readout.observing.relay import concerns
 
-_MOST_PATHS: Final = 300
-_MARKERS: Final = 2  # offsets per record: each may be followed by the marker of its transaction
+_MAX_PATHS: Final = 300
+_OFFSETS_PER_RECORD: Final = 2  # a record may be followed by a transaction marker
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class FoundPath:
 
 @dataclass(slots=True)
 class Trial:
-    """What the newest records of one topic give."""
+    """The result of mapping the newest records of one topic."""
 
     topic: str
     file: str | None
@@ -82,11 +82,12 @@ class Trial:
     @property
     def is_fine(self) -> bool:
         """Whether nothing would be refused."""
-        return not any(record.problem or any(event.refusal for event in record.events) for record in self.records)
+        refusals = (event.refusal for record in self.records for event in record.events)
+        return not any(refusals) and not any(record.problem for record in self.records)
 
 
 def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[Trial]:
-    """Try the newest `count` records of these topics; by default, of all that have a source file."""
+    """Try the newest `count` records of these topics; by default, of all topics that have a source file."""
     formats = Formats(settings)
     sources = load_sources(source_texts(settings), settings, formats)
     if not sources and not topics:
@@ -99,13 +100,15 @@ def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[T
 
     trials = []
     for topic in topics or sources:
-        messages = _newest(settings, topic, count)
+        messages = _read_newest(settings, topic, count)
         source = sources.get(topic)
-        trials.append(_explore(topic, messages, formats) if source is None else _try(topic, messages, source, judge))
+        trials.append(
+            _explore(topic, messages, formats) if source is None else _try_source(topic, messages, source, judge)
+        )
     return trials
 
 
-def _newest(settings: Settings, name: str, count: int) -> list[Message]:
+def _read_newest(settings: Settings, name: str, count: int) -> list[Message]:
     admin = await_brokers(settings.librdkafka())
     topic = offsets_of(admin, [name]).get(name)
     if topic is None:
@@ -113,12 +116,14 @@ def _newest(settings: Settings, name: str, count: int) -> list[Message]:
         fix = f"did you mean {alike[0]}?" if alike else "check its name, and that it is on the workers' cluster"
         raise TopicsUnfit(f"the topic {name} does not exist; {fix}")
 
-    ranges = {(name, n): range(max(topic.first[n], end - _MARKERS * count), end) for n, end in topic.end.items()}
+    ranges = {
+        (name, n): range(max(topic.first[n], end - _OFFSETS_PER_RECORD * count), end) for n, end in topic.end.items()
+    }
     return sorted(read_ranges(settings, ranges), key=lambda message: message.timestamp()[1])[-count:]
 
 
 def _explore(topic: str, messages: Sequence[Message], formats: Formats) -> Trial:
-    """List the paths and their types. Values are never shown: nobody has chosen them yet."""
+    """List the paths and their types. Values are never shown, since unmapped fields may be sensitive."""
     trial = Trial(topic, None)
     records = []
     for message in messages:
@@ -133,7 +138,7 @@ def _explore(topic: str, messages: Sequence[Message], formats: Formats) -> Trial
         except Unreadable as error:
             problem = str(error)
         trial.records.append(TriedRecord(_position(message), [], problem))
-    trial.paths = _found_paths(records)[:_MOST_PATHS]
+    trial.paths = _found_paths(records)[:_MAX_PATHS]
     return trial
 
 
@@ -148,7 +153,7 @@ def _found_paths(records: Sequence[Fields]) -> list[FoundPath]:
     return [FoundPath(path, sorted(types[path]), counts[path]) for path in sorted(counts)]
 
 
-def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJudge) -> Trial:
+def _try_source(topic: str, messages: Sequence[Message], source: Source, judge: RecordJudge) -> Trial:
     trial = Trial(topic, source.file, source.definition.format)
     records = []
     unusable = Counter[str]()
@@ -156,7 +161,7 @@ def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJ
     for message in messages:
         mapped = source.read(message)
         try:
-            events = [_judge(event, judge) for event in mapped.events]
+            events = [_validate_event(event, judge) for event in mapped.events]
             faults = [*map(mark_unreadable, mapped.events)]
             unusable.update(text for event in mapped.events for text in _unusable_values(event, judge.book))
             trial.records.append(
@@ -168,12 +173,12 @@ def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJ
         except (Unreadable, ArithmeticError, ValueError):
             continue
 
-    known = [found.path for found in _found_paths(records)]
+    known = [found_path.path for found_path in _found_paths(records)]
     for number, entry in enumerate(source.definition.events if records else ()):
         compiled = source.mapping.entries[number]
         elements = [element for record in records for element in compiled.elements(record)]
         matching = [*filter(compiled.matches, elements)]
-        warnings = [*_unmatched(entry, elements, matching, known), *_miscounted(entry, matching)]
+        warnings = [*_match_warnings(entry, elements, matching, known), *_counting_warnings(entry, matching)]
         trial.warnings += [f"events.{number}{warning}" for warning in warnings]
     trial.warnings += [f"{text} ({count} of the events)" for text, count in unusable.items()]
     for (mapped_field, absence), count in source.mapping.absent.items():
@@ -182,10 +187,10 @@ def _try(topic: str, messages: Sequence[Message], source: Source, judge: RecordJ
     return trial
 
 
-def _unmatched(
+def _match_warnings(
     entry: EventEntry, records: Sequence[Fields], matching: Sequence[Fields], known: Sequence[str]
 ) -> Iterator[str]:
-    """Yield what matches nothing in an entry. If the entry itself does, its paths are looked for in all records."""
+    """Yield a warning for an entry, or a path, that matches nothing. An unmatched entry is checked on all records."""
     if not matching:
         yield ": matches none of these records"
     wanted = {f".fields.{name}": paths_of(origin) for name, origin in entry.fields.items()}
@@ -199,8 +204,8 @@ def _unmatched(
             yield f"{place}: {' or '.join(paths)} matches nothing" + (f"; did you mean {alike[0]}?" if alike else "")
 
 
-def _miscounted(entry: EventEntry, matching: Sequence[Fields]) -> Iterator[str]:
-    """Yield why an entry would count a row several times, or only a part of a list."""
+def _counting_warnings(entry: EventEntry, matching: Sequence[Fields]) -> Iterator[str]:
+    """Yield a warning if an entry would count a row several times, or read only a part of a list."""
     if entry.kind == "outcome" and entry.changes is None and any(map(is_row_change, matching)):
         yield ": these records are changes of rows; add changes, so that only the last version of a row counts"
     lists = {path[: index.start()] for path in entry.paths for index in re.finditer(r"\.\d+(?=\.|$)", path)}
@@ -227,7 +232,7 @@ def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
                 )
 
 
-def _judge(event: MappedEvent, judge: RecordJudge) -> TriedEvent:
+def _validate_event(event: MappedEvent, judge: RecordJudge) -> TriedEvent:
     now = Clock().now()
     value = encode_event(event.fields)
     verdict = judge.judge(event.kind, Record(0, now // 1000, 0, event.fields["unitId"].encode(), value), now)

@@ -25,7 +25,7 @@ from signals.signal import Evidence, Signal
 
 log = logging.getLogger(__name__)
 
-_RETRY: Final = 5 * MINUTE
+_RETRY_INTERVAL: Final = 5 * MINUTE
 _PAUSE_S: Final = 2  # between two flags, which leaves most of a service's rate limit to rollbacks
 
 
@@ -58,9 +58,9 @@ class AccessChecks:
         if contract is None or self._due(contract) > now:
             return
 
-        self._due_at[contract.version] = now + _RETRY
+        self._due_at[contract.version] = now + _RETRY_INTERVAL
         try:
-            roll_back(self.service, _rehearsal(contract, now))
+            roll_back(self.service, _dry_run_request(contract, now))
         except DryRun as passed:
             log.info("flag %s can be rolled back: users would get %s", contract.flag_key, passed.served)
             self.results[contract.flag_key] = True
@@ -89,7 +89,7 @@ def _is_live(contract: Contract, now: int) -> bool:
     return has_users and bool(contract.rollback_rules)
 
 
-def _rehearsal(contract: Contract, now: int) -> Rollback:
+def _dry_run_request(contract: Contract, now: int) -> Rollback:
     """Return the dry run for a signal about the flag's first candidate."""
     target = rollback_target(contract)
     signal = Signal(

@@ -1,4 +1,4 @@
-"""Calls that may hang, such as those to a bucket, without holding up a rollback."""
+"""Puts a timeout on calls to the lake, so that a hanging bucket does not delay a rollback."""
 
 import threading
 from collections.abc import Callable
@@ -13,7 +13,7 @@ _T = TypeVar("_T")
 
 
 class Deadline:
-    """Waits briefly for one call at a time. While one hangs, others fail at once. Use it from one thread."""
+    """Runs one call at a time, with a timeout. While a call hangs, new calls fail at once. Use it from one thread."""
 
     def __init__(self) -> None:
         self._thread: threading.Thread | None = None

@@ -13,7 +13,7 @@ from pipeline.telemetry.metrics import Definition
 from pipeline.telemetry.monitor import Sample
 
 PORT: Final = 6064
-"""Unless `EVIDENCE_WEB_PORT` is set."""
+"""The default for `EVIDENCE_WEB_PORT`."""
 
 RESPONDER_METRICS: Final[Mapping[str, Definition]] = {
     "evidence_responder_lag_seconds": Definition("gauge", (), "Time since all signals were last read and handled."),
@@ -31,12 +31,12 @@ RESPONDER_METRICS: Final[Mapping[str, Definition]] = {
     ),
 }
 
-_STUCK: Final = 5 * MINUTE
+_STUCK_AFTER: Final = 5 * MINUTE
 
 
 @dataclass(frozen=True, slots=True)
 class ResponderHealth:
-    """Reads parts that run in other threads; so it copies each collection before it iterates."""
+    """Collects the responder's metrics. Its parts run in other threads, so collections are copied before iterating."""
 
     responder: Responder
     notifier: Notifier
@@ -58,9 +58,9 @@ class ResponderHealth:
             yield "evidence_responder_failing_readouts", [], self.next_steps.failing
 
     def why_not_live(self) -> list[str]:
-        """Return a reason only if a restart may help; it does not during an outage of Kafka."""
+        """Return a reason only if a restart may help. An outage of Kafka is not such a reason."""
         silence = self._since(self.responder.attempted_at)
-        if silence > _STUCK:
+        if silence > _STUCK_AFTER:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
         return []
 

@@ -25,11 +25,11 @@ from sinks.storage import open_storage
 
 log = logging.getLogger(__name__)
 
-_SHARE: Final = 0.1
-"""Of a core, that readouts may take."""
+_MAX_CPU_SHARE: Final = 0.1
+"""The share of one core that readouts may use."""
 
-_STEADY: Final = 6 * HOUR
-"""How long a step that people were told of before must hold until they are told again."""
+_RENOTIFY_AFTER: Final = 6 * HOUR
+"""If the readout returns to a step that was announced before, that step must hold this long to be announced again."""
 
 _URGENT: Final = frozenset({"roll_back", "pause", "exclude_segment", "remove_route"})
 _HEADLINES: Final = {
@@ -47,7 +47,7 @@ _DIRECTORY: Final = "responses/next-steps"
 
 
 class Computed(NamedTuple):
-    """A readout, and what it took."""
+    """A readout, and its CPU time."""
 
     readout: Mapping[str, Any] | None
     """As JSON; None if it failed."""
@@ -55,7 +55,7 @@ class Computed(NamedTuple):
 
 
 class StepChange(NamedTuple):
-    """What people are told."""
+    """A change of a flag's next step, as it is shown to people."""
 
     flag_key: str
     next_step: str
@@ -63,18 +63,18 @@ class StepChange(NamedTuple):
     link: str
 
 
-class _Told(msgspec.Struct):
-    """What people were told of one stage of a release."""
+class _AnnouncedSteps(msgspec.Struct):
+    """The next steps that were announced during one stage of a release."""
 
     stage: str
     steps: list[str]
-    """Each once, the latest last."""
+    """Distinct steps, the most recent last."""
     differs_since: int | None = None
-    """Since when the readout has had another step than the latest."""
+    """Since when the readout's step has differed from the last announced step."""
 
 
 class NextSteps:
-    """Notifies once of each next step of a release."""
+    """Sends one notification for each new next step of a release."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class NextSteps:
         self._inputs_reader = InputsReader(settings.lake)
         self._inputs: dict[str, ReadoutInputs] = {}
         """By flag: what its last readout was computed from."""
-        self._told: dict[str, _Told] = {}
+        self._announced: dict[str, _AnnouncedSteps] = {}
         self._saving = threading.Lock()  # each notification has a thread
         self.failing = 0
         """How many readouts have failed in the last round."""
@@ -114,19 +114,20 @@ class NextSteps:
 
     def step(self, clock: Callable[[], int]) -> int:
         """Check the flags with new data; return the pause until the next round."""
-        began, cpu = clock(), 0
-        due = self._due(began)
+        began = clock()
+        cpu = 0
+        due = self._due_flags(began)
         for flag_key, inputs in due.items():
             computed = self._compute(flag_key)
             cpu += computed.cpu
             if computed.readout is not None:
-                self._consider(flag_key, computed.readout, clock())
+                self._announce_if_changed(flag_key, computed.readout, clock())
                 self._inputs[flag_key] = inputs
         self.failing = sum(self._inputs.get(flag_key) is not inputs for flag_key, inputs in due.items())
-        return max(began + max(MINUTE, round(cpu / _SHARE)) - clock(), 0)
+        return max(began + max(MINUTE, round(cpu / _MAX_CPU_SHARE)) - clock(), 0)
 
-    def _due(self, now: int) -> dict[str, ReadoutInputs]:
-        """Return the flags with recent events whose readout may have changed, and what it depends on."""
+    def _due_flags(self, now: int) -> dict[str, ReadoutInputs]:
+        """Return the current inputs of each flag that has recent events and whose readout may have changed."""
         book = read_released(self._contracts).with_files(self._settings.flags).contracts
         current = self._inputs_reader.read(book, now)
         due = {flag_key: inputs for flag_key, inputs in current.items() if inputs.outdate(self._inputs.get(flag_key))}
@@ -137,33 +138,35 @@ class NextSteps:
         gated = [key for key in due if book.flags[key].offline_gate and now < book.flags[key].live_since]
         return {flag_key: due[flag_key] for flag_key in (*active, *gated)}
 
-    def _consider(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
+    def _announce_if_changed(self, flag_key: str, readout: Mapping[str, Any], now: int) -> None:
         step = readout["next_step"]
         if step is None:
             return
         stage = f"{readout['experiment_key']} {readout['epoch']} {readout['state']}"
-        told = self._told.get(flag_key) or self._load(flag_key)
-        if told is None or told.stage != stage:
-            told = _Told(stage, ["continue"])  # how each stage begins
+        announced = self._announced.get(flag_key) or self._load(flag_key)
+        if announced is None or announced.stage != stage:
+            announced = _AnnouncedSteps(stage, ["continue"])  # how each stage begins
 
-        before = self._told[flag_key] = told
-        if step == told.steps[-1]:
-            told = _Told(stage, told.steps)
-        elif step in told.steps and now - (told.differs_since or now) < _STEADY:
-            told = _Told(stage, told.steps, told.differs_since or now)
+        before = self._announced[flag_key] = announced
+        if step == announced.steps[-1]:
+            announced = _AnnouncedSteps(stage, announced.steps)
+        elif step in announced.steps and now - (announced.differs_since or now) < _RENOTIFY_AFTER:
+            announced = _AnnouncedSteps(stage, announced.steps, announced.differs_since or now)
         else:
-            self._told[flag_key] = _Told(stage, [*(other for other in told.steps if other != step), step])
-            self._tell(flag_key, readout)
+            self._announced[flag_key] = _AnnouncedSteps(
+                stage, [*(other for other in announced.steps if other != step), step]
+            )
+            self._announce(flag_key, readout)
             return
-        if told != before:
-            self._told[flag_key] = told
+        if announced != before:
+            self._announced[flag_key] = announced
             self._save(flag_key)
 
-    def _tell(self, flag_key: str, readout: Mapping[str, Any]) -> None:
+    def _announce(self, flag_key: str, readout: Mapping[str, Any]) -> None:
         step = readout["next_step"]
-        variations = [name for name, own in readout["next_steps"].items() if own == step]
+        variations = [name for name, variation_step in readout["next_steps"].items() if variation_step == step]
         rows = [row for row in readout.get("reasons", ()) if row["variation"] in variations]
-        reasons = [*dict.fromkeys(row["text"] or _verdict(row, readout) for row in rows)]
+        reasons = [*dict.fromkeys(row["text"] or _describe_verdict(row, readout) for row in rows)]
         if missing := readout.get("missing"):  # a readout without comparisons has its reason here
             reasons.append(missing)
         headline = _HEADLINES.get(step, step.replace("_", " ").capitalize())
@@ -176,23 +179,24 @@ class NextSteps:
         notification = Notification(f"{headline}: {subject}", lines, link, needs_action=step in _URGENT)
         self._notifier.send(notification, lambda: self._save(flag_key))
 
-    def _load(self, flag_key: str) -> _Told | None:
+    def _load(self, flag_key: str) -> _AnnouncedSteps | None:
         try:
-            return msgspec.json.decode(self._storage.read(_name(flag_key)), type=_Told)
+            return msgspec.json.decode(self._storage.read(_file_name(flag_key)), type=_AnnouncedSteps)
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
     def _save(self, flag_key: str) -> None:
         try:
             with self._saving:
-                self._storage.replace(_name(flag_key), msgspec.json.encode(self._told[flag_key]))
+                self._storage.replace(_file_name(flag_key), msgspec.json.encode(self._announced[flag_key]))
         except StorageUnavailable as error:
             log.warning("a restart may repeat a notification: %s", error)
 
 
-def _verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
+def _describe_verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
     """Return the sentence for a reason that is the verdict of a metric."""
-    variation, metric = reason["variation"], reason["metric"]
+    variation = reason["variation"]
+    metric = reason["metric"]
     sentence = f"{variation} {_VERDICTS.get(reason['rule'], 'has no verdict yet')} on {metric}"
     for row in readout["metrics"]:
         if (row["variation"], row["name"]) == (variation, metric) and None not in {row["value"], row["control_value"]}:
@@ -201,5 +205,5 @@ def _verdict(reason: Mapping[str, Any], readout: Mapping[str, Any]) -> str:
     return f"{sentence}."
 
 
-def _name(flag_key: str) -> str:
+def _file_name(flag_key: str) -> str:
     return f"{_DIRECTORY}/{hashlib.sha256(flag_key.encode()).hexdigest()[:16]}.json"

@@ -15,17 +15,17 @@ from sinks.extras import remedy
 log = logging.getLogger(__name__)
 
 _PAUSES_S: Final = (0, 5, 30, 120, 600)
-_LONGEST: Final = 1200
+_MAX_LINE_LENGTH: Final = 1200
 _SPECIAL: Final = re.compile(
     r"[@#<>&*`~|\\\[\]{}]"  # mentions, HTML and Markdown
-    r"|(?<![^\W_])_|_(?![^\W_])"  # emphasis; an underscore inside a word is none
+    r"|(?<![^\W_])_|_(?![^\W_])"  # emphasis, but not an underscore inside a word
     r"|:(?=//)|(?<=www)\."  # links
 )
 _TO_FULL_WIDTH: Final = 0xFEE0
 
 
 class Notification(NamedTuple):
-    """What happened and what was done. Title and lines may contain any text of users."""
+    """What happened and what was done. The title and the lines may contain untrusted text."""
 
     title: str
     lines: Sequence[str]
@@ -72,7 +72,7 @@ class Notifier:
 
 def neutralize(text: str) -> str:
     """Replace characters that chat services interpret by their full-width forms. No escape works in all services."""
-    return _SPECIAL.sub(lambda match: chr(ord(match[0]) + _TO_FULL_WIDTH), shortened(safe(text), _LONGEST))
+    return _SPECIAL.sub(lambda match: chr(ord(match[0]) + _TO_FULL_WIDTH), shortened(safe(text), _MAX_LINE_LENGTH))
 
 
 def _open_channel(url: str, number: int) -> Callable[..., object]:

@@ -40,7 +40,8 @@ class ReadoutProcess:
                 output, errors = process.communicate(timeout=_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 process.kill()
-                output, errors = b"", b"its readout has not ended within an hour"
+                output = b""
+                errors = b"its readout has not ended within an hour"
         cpu = _cpu_of_children() - before
 
         if process.returncode == 0:

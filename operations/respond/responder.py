@@ -52,10 +52,10 @@ TITLES: Final[dict[Status, str]] = {
 }
 
 _PAUSE_S: Final = 2
-_LONGEST_BACKOFF: Final = MINUTE // 2
-_SIGNALS: Final = 100_000  # per partition, read at the start
-_USUAL_GAPS: Final = 7  # random arrivals pause that long about once in a thousand times
-_LONGEST_QUIET: Final = 30 * MINUTE
+_MAX_BACKOFF: Final = MINUTE // 2
+_SIGNAL_LOOK_BACK: Final = 100_000  # per partition, read at the start
+_QUIET_GAP_FACTOR: Final = 7  # see `_significant_pause`
+_MAX_QUIET: Final = 30 * MINUTE
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class Policy:
     service: FlagService | None
     apply: bool
     quiet: int
-    """How long a variation must have had no exposure, at least."""
+    """The minimum time without an exposure of the variation that verifies a rollback."""
     grace: int
     """How long a change may take to reach all services."""
     pages_url: str
@@ -114,7 +114,7 @@ class Responder:
         self._contracts = ContractStore(storage)
         self._released = Released()
         self._flags_read_at = 0
-        self._signals = Tail(reader, settings.signals_topic, _SIGNALS)
+        self._signals = Tail(reader, settings.signals_topic, _SIGNAL_LOOK_BACK)
         self._seen: set[str] = set()
         self._ended: set[str] = set()
         self._incidents: list[_Incident] = []
@@ -128,7 +128,7 @@ class Responder:
         """By flag: when a rollback last failed."""
 
     def run(self, clock: Callable[[], int], stop: threading.Event) -> None:
-        """Respond until stopped. Only the first step raises KafkaError: it shows a wrong setting."""
+        """Respond until stopped. Only the first step raises KafkaError, since that suggests a wrong setting."""
         self.step(clock)
         while not stop.wait(_PAUSE_S):
             try:
@@ -141,10 +141,10 @@ class Responder:
         """Read new signals, change flags, and check earlier changes."""
         self.attempted_at = clock()
         try:
-            self._admit(read_signals(self._signals), clock())
+            self._assign_to_incidents(read_signals(self._signals), clock())
             for incident in self._incidents:
                 if not incident.change and not incident.closed_at and clock() >= incident.retry_at:
-                    self._act(incident, clock)
+                    self._attempt_rollback(incident, clock)
             self._journal.save()
             self._verify_all(clock())
             self.succeeded_at = clock()
@@ -152,7 +152,7 @@ class Responder:
             self._report_unverified(clock())
             self._journal.save()
 
-    def _admit(self, signals: list[Signal], now: int) -> None:
+    def _assign_to_incidents(self, signals: list[Signal], now: int) -> None:
         self._ended.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
@@ -181,19 +181,19 @@ class Responder:
         """Return the incident that a signal joins. After an escalation, new harm gets a new attempt."""
         for incident in self._incidents:
             is_current = "still_exposed" not in incident.reported or incident.closed_at
-            if is_current and _subject(incident.signals[0]) == _subject(signal):
+            if is_current and _incident_key(incident.signals[0]) == _incident_key(signal):
                 return incident
         incident = _Incident([], now, rollback_target(self.book.flags.get(signal.flag_key)))
         self._incidents.append(incident)
         return incident
 
-    def _act(self, incident: _Incident, clock: Callable[[], int]) -> None:
+    def _attempt_rollback(self, incident: _Incident, clock: Callable[[], int]) -> None:
         try:
             incident.change = self._roll_back(incident, clock())
         except FlagServiceUnavailable as error:
             log.warning("retrying: %s", error)
             waited = clock() - incident.opened_at
-            incident.retry_at = clock() + min(waited, _LONGEST_BACKOFF)  # each pause doubles the time so far
+            incident.retry_at = clock() + min(waited, _MAX_BACKOFF)  # each pause doubles the time so far
             if waited >= MINUTE:
                 self._report(incident, "retrying", f"The flag is unchanged: {error}. Retrying for up to an hour.")
         except RollbackRefused as error:
@@ -255,14 +255,14 @@ class Responder:
                 others.append(self._heartbeats.last(incident.signals[0]))
             self._verify(incident, exposures, others, now)
 
-    def _verify(self, incident: _Incident, exposures: list[int], others: list[int], now: int) -> None:
-        """Judge a change by the times of the harmful variation's last exposures, and of the service's other answers."""
+    def _verify(self, incident: _Incident, exposures: list[int], other_answers: list[int], now: int) -> None:
+        """Verify a change from the times of the harmful variation's exposures, and of the service's other answers."""
         last = max([incident.changed_at, *exposures])
         if incident.closed_at:
-            if last > incident.closed_at:  # restarted: the next signal is about new harm
+            if last > incident.closed_at:  # the rollout was restarted, so the next signal is about new harm
                 self._incidents.remove(incident)
-        elif now - last >= max(self._policy.quiet, _telling_pause(exposures)):
-            if max(others, default=0) > last + self._policy.quiet // 2:
+        elif now - last >= max(self._policy.quiet, _significant_pause(exposures)):
+            if max(other_answers, default=0) > last + self._policy.quiet // 2:
                 incident.closed_at = now
                 self._report(incident, "rolled_back", f"{incident.change}. No exposures for {duration(now - last)}.")
             else:
@@ -308,23 +308,27 @@ class Responder:
                 log.warning("flags that the lake does not know roll back to the variation 'fallback': %s", error)
 
 
-def _subject(signal: Signal) -> tuple[str | None, ...]:
+def _incident_key(signal: Signal) -> tuple[str | None, ...]:
     return signal.flag_key, signal.variation, signal.segment, signal.severity
 
 
 def _is_watched(incident: _Incident, now: int) -> bool:
-    """Keep a verified rollback for an hour: slower rules still fire on the harm from before it."""
+    """Return whether to keep an incident. After a rollback, slower rules may still fire on the earlier harm."""
     if incident.closed_at:
         return bool(incident.change) and now - incident.closed_at < HOUR
     return now - incident.opened_at < DAY
 
 
-def _telling_pause(exposures: list[int]) -> int:
-    """Return how long a pause must last to be more than chance, given the times of recent exposures."""
+def _significant_pause(exposures: list[int]) -> int:
+    """Return how long a pause must last to be more than chance, given the times of recent exposures.
+
+    In a Poisson process, a gap of seven times the mean has a probability of e^-7, about 0.1%. So if exposures came
+    every 10 s on average, a pause of 70 s shows that they have stopped.
+    """
     gaps = len(exposures) - 1
     if gaps < 1:
         return 0
-    return min(_USUAL_GAPS * (exposures[-1] - exposures[0]) // gaps, _LONGEST_QUIET)
+    return min(_QUIET_GAP_FACTOR * (exposures[-1] - exposures[0]) // gaps, _MAX_QUIET)
 
 
 def _notification(signals: list[Signal], status: Status, detail: str, pages_url: str) -> Notification:

@@ -39,7 +39,7 @@ class Rollback:
     contract: Contract | None = None
 
     def variations(self, name: str | None, value: object) -> set[str]:
-        """Return what a flag service's variation with this name and value stands for in the flag file."""
+        """Return the flag file's variations that match a flag service's variation, by its name or else its value."""
         text = value if isinstance(value, str) else json.dumps(value)
         known = {self.target, self.signal.variation, *(self.contract.variations if self.contract else ())}
         if name is not None and name in known:
@@ -62,9 +62,9 @@ class Rollback:
             )
 
     def authorize(self, changed_at: int, change: str, served: str) -> None:
-        """Raise RollbackRefused unless the flag may be changed, so that users get what is `served`.
+        """Raise RollbackRefused if this is a dry run, or if the flag was changed after the signal.
 
-        `changed_at` is its last change, in µs.
+        `changed_at` is the flag's last change, in µs. `change` and `served` describe the rollback for a dry run.
         """
         if changed_at > self.signal.time:
             raise RollbackRefused("the flag was changed after the signal, so someone may have restarted it")
@@ -73,7 +73,7 @@ class Rollback:
 
 
 class FlagService(Protocol):
-    """Where flags are managed."""
+    """A service that manages feature flags."""
 
     def roll_back(self, rollback: Rollback) -> str:
         """Change the flag, and say what was done. Raises RollbackRefused or FlagServiceUnavailable."""

@@ -20,7 +20,7 @@ from signals.signal import Signal
 log = logging.getLogger(__name__)
 
 _LOOK_BACK: Final = 2_000  # records per partition, to learn how frequent exposures usually are
-_KEPT: Final = 20  # times per variation
+_MAX_TIMES: Final = 20  # per variation
 
 
 def read_signals(tail: Tail) -> list[Signal]:
@@ -36,7 +36,7 @@ def read_signals(tail: Tail) -> list[Signal]:
 
 
 class RecentExposures:
-    """When each variation was last exposed. Refused records count too: their users met the variation all the same."""
+    """Tracks each variation's latest exposures. Refused records count too, since their users also got the variation."""
 
     def __init__(self, reader: TopicReader, topic: str, decoder: Decoder) -> None:
         self._tail = Tail(reader, topic, _LOOK_BACK)
@@ -51,20 +51,21 @@ class RecentExposures:
             for flag, variation, time in self._decode(records, now):
                 self._times[flag, variation].append(now if self._is_following else min(time, now))
         for times in self._times.values():
-            times[:] = sorted(times)[-_KEPT:]
+            times[:] = sorted(times)[-_MAX_TIMES:]
         self._is_following = True
 
     def times(self, signal: Signal, target: str) -> tuple[list[int], list[int]]:
-        """Return the last exposures of a signal's variation, in order, and those of its flag's other variations.
+        """Return the sorted times of the latest exposures of a signal's variation, and the times of other variations.
 
-        A signal without a variation is about all but the target.
+        A signal without a variation concerns all variations except the target.
         """
-        own, others = list[int](), list[int]()
-        for (flag, variation), seen in self._times.items():
+        harmful: list[int] = []
+        others: list[int] = []
+        for (flag, variation), times in self._times.items():
             if flag is not None and flag in {signal.flag_key, signal.experiment_key}:
-                is_own = variation != target and signal.variation in {None, variation}
-                (own if is_own else others).extend(seen)
-        return sorted(own), others
+                is_harmful = variation != target and signal.variation in {None, variation}
+                (harmful if is_harmful else others).extend(times)
+        return sorted(harmful), others
 
     def _decode(self, records: Sequence[Record], now: int) -> Iterator[tuple[str | None, str | None, int]]:
         decoded = self._decoder.decode("exposure", self._topic, records, now)
@@ -77,7 +78,7 @@ class RecentExposures:
 
 
 class Heartbeats:
-    """When services last said that they answer although a flag assigns nobody, as after it was disabled."""
+    """Tracks heartbeats, by which services report that they still answer while a flag is disabled or assigns nobody."""
 
     def __init__(self, reader: TopicReader, topic: str) -> None:
         self._tail = Tail(reader, topic, look_back=0)

@@ -1,1 +1,1 @@
-"""A readout's units, metrics and calls as tables: for `evidence export results` and for the Python API."""
+"""A readout's units, metrics and calls as tables. Start with `api.py` for Python, or `export.py` for the command."""

@@ -52,7 +52,7 @@ class Readout:
         return metrics_table(self._figures)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return all of it, as `evidence readout --json` prints it."""
+        """Return the whole readout, as `evidence readout --json` prints it."""
         return msgspec.json.decode(msgspec.json.encode(self._figures), type=dict[str, Any])
 
     def __repr__(self) -> str:
@@ -68,7 +68,7 @@ class Readout:
 
 
 class Lake:
-    """A lake, from `open_lake`. Each call reads its newest data, and none writes to it or keeps anything open.
+    """A read-only lake, from `open_lake`. Each call reads the newest data, and leaves nothing open.
 
     All methods raise `EvidenceError`, such as for an unknown flag.
     """
@@ -82,11 +82,11 @@ class Lake:
         return flag_keys(open_storage(self._location))
 
     def readout(self, flag: str, *, experiment: str | None = None) -> Readout:
-        """Return the readout of a flag's newest experiment, or of the one with this key."""
+        """Return the readout of a flag's newest experiment, or of the experiment with the given key."""
         return Readout(readout(observe(self._location, flag, datetime.now(UTC), experiment=experiment)))
 
     def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
-        """Return the units that this readout compares, with their weights and a column for each metric."""
+        """Return the units that the flag's readout compares, with their weights and a column for each metric."""
 
         def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
             contract = History.read(connection, flag, experiment).contract
@@ -112,7 +112,7 @@ class Lake:
 
 
 def open_lake(path: str | os.PathLike[str]) -> Lake:
-    """Open the lake in a directory or a bucket, such as `s3://evidence/lake`. Raises EvidenceError without one."""
+    """Open the lake in a directory or a bucket, such as `s3://evidence/lake`. Raises EvidenceError if it is missing."""
     place = os.fspath(path)
     location = location_of(place if is_bucket(place) else Path(place).expanduser())
     read_lake(open_storage(location))

@@ -21,7 +21,7 @@ from unit_metrics.query.calls import read_calls
 from unit_metrics.views import reading
 
 TABLES: Final = ("units", "calls", "metrics")
-"""In the order in which they are replaced: new metrics show that the others are new too."""
+"""In the order in which they are replaced, so a new `metrics` file shows that the other files are new too."""
 
 
 class Exported(msgspec.Struct, frozen=True):
@@ -41,8 +41,8 @@ class Destination:
         if not place:
             raise SettingsError("--to is empty; name a directory, or a bucket such as s3://evidence/results")
         self.as_given = place.rstrip("/")
-        self.place = _resolved(place)
-        if f"{self.place}/".startswith(f"{_resolved(lake)}/"):
+        self.place = _resolve_location(place)
+        if f"{self.place}/".startswith(f"{_resolve_location(lake)}/"):
             raise SettingsError(f"--to {place} is inside the lake; name a place beside it")
         if not is_bucket(place) and Path(self.place).is_file():
             raise SettingsError(f"--to {place} is a file; name a directory")
@@ -53,7 +53,7 @@ class Destination:
 
 
 def export_flag(lake: str, flag_key: str, destination: Destination, now: datetime) -> Exported:
-    """Replace a flag's files, each atomically. All are computed first, from one snapshot of the lake."""
+    """Replace each of a flag's files atomically. All files are computed first, from one snapshot of the lake."""
     folder = _folder_of(flag_key)
     with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
         files = {table: Path(scratch) / f"{table}.parquet" for table in TABLES}
@@ -77,11 +77,11 @@ def export_flag(lake: str, flag_key: str, destination: Destination, now: datetim
     return Exported(flag_key, f"{destination.as_given}/{folder}", rows)
 
 
-def _resolved(place: str) -> str:
+def _resolve_location(place: str) -> str:
     return location_of(place) if is_bucket(place) else str(Path(place).expanduser().resolve())
 
 
 def _folder_of(flag_key: str) -> str:
-    """Return the key as one visible folder: a flag key may contain `/`, or be `..`."""
+    """Escape a flag key, which may contain `/` or be `..`, as the name of one folder that is not hidden."""
     name = quote(flag_key, safe="")
     return f"%2E{name[1:]}" if name.startswith(".") else name

@@ -1,4 +1,4 @@
-"""Results that are computed in a thread, and served from memory while the next one is computed."""
+"""Computes a result in a thread, and serves the previous result from memory meanwhile."""
 
 import asyncio
 import logging
@@ -17,14 +17,14 @@ _T = TypeVar("_T")
 
 
 class Cached(Generic[_T]):
-    """The last result of a computation, of which at most one runs at a time. Use it in one event loop."""
+    """The last result of a computation. At most one refresh runs at a time. Use it in one event loop."""
 
     def __init__(self, compute: Callable[[], _T]) -> None:
         self._compute = compute
         self._running: asyncio.Task[None] | None = None
         self._attempted_at = -math.inf  # monotonic seconds
         self.value: _T | None = None
-        """It stays through an outage of the storage. Any other error removes it, since it may be wrong by now."""
+        """The value is kept during a storage outage. Any other error clears it, since it may be wrong by now."""
         self.error: EvidenceError | None = None
         """Why the last attempt has failed."""
         self.computed_at = datetime.now(UTC)
@@ -42,7 +42,7 @@ class Cached(Generic[_T]):
         return asyncio.shield(self._running)
 
     async def get(self, executor: Executor, fresh_s: float) -> _T:
-        """Return the value, and refresh it if it is stale. Waits only if there is none; raises the last error then."""
+        """Return the value, and start a refresh if it is stale. Without a value, wait for it or raise the error."""
         if self.staleness > fresh_s:
             refreshed = self.refresh(executor)
             if self.value is None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """What has a page. Requests for anything else are answered without reading the lake."""
+    """The flags and signals that have a page. Requests for anything else are answered without reading the lake."""
 
     experiments: Mapping[str, set[str | None]]
     """The experiment keys of each flag."""
@@ -81,7 +81,7 @@ class RenderedReadout:
 
 
 def render_readout(lake: str, flag_key: str, experiment: str | None, trace_url: str | None) -> RenderedReadout:
-    """Compute the readout of a flag's current experiment, or of an earlier one. Raises what `observe` raises."""
+    """Compute the readout of a flag's current experiment, or of an earlier experiment."""
     result = readout(observe(lake, flag_key, datetime.now(UTC), experiment=experiment))
     row = summarize(result, count_dead_letters(lake, flag_key))
     return RenderedReadout(page(result, home="./", trace_url=trace_url), msgspec.json.encode(result), row)

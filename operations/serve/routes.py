@@ -1,4 +1,4 @@
-"""The paths of the server, and the response to each."""
+"""The server's routes and their handlers."""
 
 import asyncio
 import re
@@ -26,10 +26,10 @@ from readout.web.unit import unit_page
 from signals.explanation import explanation
 
 _FIRST_OVERVIEW_S: Final = 10.0
-"""How long the first overview waits for readouts, before it shows the others as pending."""
+"""How long the first overview waits for readouts, before it shows the unfinished readouts as pending."""
 
 _CHART_S: Final = 3.0
-"""How long a signal's page waits for its chart. What to do is more urgent, and needs no query."""
+"""How long a signal's page waits for its chart. The page's advice is more urgent, and needs no query."""
 
 _OUTDATED_S: Final = 2 * FRESH_S
 _PENDING_RELOAD: Final = "5"  # seconds
@@ -69,7 +69,7 @@ class Routes:
             return _html(await self._site.look_up(partial(unit_page, self._site.lake, unit_id, self._site.trace_url)))
         rows = await self._rows()
         page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
-        response = _aged(page, self._site.catalog)
+        response = _cached_html(page, self._site.catalog)
         is_pending = any(row.status == "pending" for row in rows)
         response.headers["Refresh"] = _PENDING_RELOAD if is_pending else f"{FRESH_S:.0f}"
         return response
@@ -104,7 +104,7 @@ class Routes:
             await self._site.check_known(flag_key)
             raise web.HTTPFound(f"{root}{path_segment(flag_key)}?{request.rel_url.raw_query_string}".rstrip("?"))
         rendered, entry = await self._site.readout(flag_key, request.query.get("experiment") or None)
-        return _aged(rendered.html, entry)
+        return _cached_html(rendered.html, entry)
 
     async def _readout_json(self, request: web.Request) -> web.Response:
         rendered, entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
@@ -114,14 +114,14 @@ class Routes:
         catalog = await self._site.current_catalog()
         now = Clock().now()
         page = signals_page(catalog.urgent_signals(now), [*catalog.signals.values()], catalog.reviews, now)
-        return _aged(page, self._site.catalog)
+        return _cached_html(page, self._site.catalog)
 
     async def _signal(self, request: web.Request) -> web.Response:
-        digits = request.match_info["id"]
+        id_prefix = request.match_info["id"]
         catalog = await self._site.current_catalog()
-        if _SIGNAL_ID.fullmatch(digits) and not any(key.startswith(digits) for key in catalog.signals):
+        if _SIGNAL_ID.fullmatch(id_prefix) and not any(key.startswith(id_prefix) for key in catalog.signals):
             catalog = await self._site.newest_catalog()
-        matches = [signal for key, signal in catalog.signals.items() if key.startswith(digits)]
+        matches = [signal for key, signal in catalog.signals.items() if key.startswith(id_prefix)]
         if len(matches) != 1:
             return self._error(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")
         (signal,) = matches
@@ -129,21 +129,21 @@ class Routes:
         page = partial(signal_page, signal, catalog.reviews.get(signal.id), Clock().now())
         explain = partial(explanation, self._site.lake, signal)
         try:
-            about, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
+            details, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
         except TimeoutError:
-            response = _aged(page("The chart is being computed."), self._site.catalog)
+            response = _cached_html(page("The chart is being computed."), self._site.catalog)
             response.headers["Refresh"] = _PENDING_RELOAD
             return response
         except EvidenceError as error:
-            return _aged(page(f"There is no chart: {error}."), self._site.catalog)
-        return _aged(page(about, self._site.trace_url), entry)
+            return _cached_html(page(f"There is no chart: {error}."), self._site.catalog)
+        return _cached_html(page(details, self._site.trace_url), entry)
 
     async def _dead_letters(self, request: web.Request) -> web.Response:
         flag_key = request.match_info.get("flag")
         if flag_key is not None:
             await self._site.check_known(flag_key)
         compute = partial(dead_letters_page, self._site.lake, flag_key)
-        return _aged(*await self._site.detail(("dead letters", flag_key), compute))
+        return _cached_html(*await self._site.detail(("dead letters", flag_key), compute))
 
     async def _manual(self, request: web.Request) -> web.Response:
         name = request.match_info["page"].removesuffix(".md")
@@ -193,8 +193,8 @@ def _html(page: str, status: HTTPStatus = HTTPStatus.OK) -> web.Response:
     return web.Response(body=page.encode(errors="replace"), status=status, content_type="text/html", charset="utf-8")
 
 
-def _aged(page: str, entry: Cached[Any]) -> web.Response:
-    """Return a cached page with its age. One that nobody has viewed for a while reloads until its refresh has ended."""
+def _cached_html(page: str, entry: Cached[Any]) -> web.Response:
+    """Return a cached page with its age. An outdated page reloads itself until its refresh has ended."""
     response = _html(with_age(page, entry.computed_at, datetime.now(UTC), entry.error))
     if entry.staleness > _OUTDATED_S:
         response.headers["Refresh"] = _PENDING_RELOAD

@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 MOST_CONNECTIONS: Final = 128
 
-_CLIENT_S: Final = 10.0  # to send a request, and to read the response
+_CLIENT_TIMEOUT_S: Final = 10.0  # to send a request, and to read the response
 _PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
 _HEADERS: Final = {
     "Content-Security-Policy": (
@@ -61,12 +61,12 @@ async def serving(settings: Settings, host: str, port: int, prefix: str = "") ->
     app = web.Application(middlewares=[_log_request, _authentication(settings)])
     app.on_response_prepare.append(_add_headers)
     Routes(site, prefix).add_to(app)
-    server = HttpServer(app, most_connections=MOST_CONNECTIONS, seconds=_CLIENT_S)
+    server = HttpServer(app, most_connections=MOST_CONNECTIONS, seconds=_CLIENT_TIMEOUT_S)
     try:
         addresses = await server.start(host, port)
     except (OSError, UnicodeError) as error:
-        why = getattr(error, "strerror", error)
-        raise SettingsError(f"cannot listen on {host}:{port}: {why}; choose another --port or --host") from None
+        cause = getattr(error, "strerror", error)
+        raise SettingsError(f"cannot listen on {host}:{port}: {cause}; choose another --port or --host") from None
 
     warn_if_exposed(settings, [address for address, _ in addresses])
     _, port = addresses[0]
@@ -106,15 +106,15 @@ def _authentication(settings: Settings) -> Middleware:
 def _has_password(request: web.Request, password: str) -> bool:
     scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
     try:
-        _, _, given = base64.b64decode(credentials).partition(b":")
+        _, _, submitted = base64.b64decode(credentials).partition(b":")
     except ValueError:
         return False
-    return scheme.lower() == "basic" and hmac.compare_digest(given, password.encode(errors="surrogateescape"))
+    return scheme.lower() == "basic" and hmac.compare_digest(submitted, password.encode(errors="surrogateescape"))
 
 
 @web.middleware
 async def _log_request(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Log a request without what may be a unit ID: its query, and its path unless that is a page."""
+    """Log a request. Omit its query, and its path unless it succeeded, since both may contain a unit ID."""
     began = time.monotonic()
     status: int = HTTPStatus.INTERNAL_SERVER_ERROR
     try:

@@ -19,13 +19,13 @@ FRESH_S: Final = 60.0
 """A page is computed at most this often, for any number of viewers."""
 
 CATALOG_S: Final = 10.0
-"""Between two looks for new flags and signals."""
+"""The interval between checks for new flags and signals."""
 
-_DETAIL_S: Final = 600.0
-"""How long the content of a page stays that is computed on request."""
+_DETAIL_TTL_S: Final = 600.0
+"""How long a page that is computed on request stays in the cache."""
 
 _RETRY_S: Final = 1.0
-_MOST_LOOKUPS: Final = 8
+_MAX_LOOKUPS: Final = 8
 
 _T = TypeVar("_T")
 
@@ -44,7 +44,7 @@ class Site:
         self._threads = {
             name: ThreadPoolExecutor(1, name) for name in ("catalog", "background", "viewed", "details", "lookups")
         }
-        self._lookups = asyncio.Semaphore(_MOST_LOOKUPS)
+        self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._is_warm = asyncio.Event()
 
     @asynccontextmanager
@@ -60,7 +60,7 @@ class Site:
                 thread.shutdown(wait=False, cancel_futures=True)
 
     async def current_catalog(self) -> Catalog:
-        """Return the catalog; raises why there is none."""
+        """Return the catalog, or raise the error that prevented reading it."""
         return await self.catalog.get(self._threads["catalog"], math.inf if self.catalog.value else _RETRY_S)
 
     async def newest_catalog(self) -> Catalog:
@@ -79,16 +79,16 @@ class Site:
             raise UnknownFlag(f"{flag_key} has no such experiment; it has: {known}")
 
     async def readout(self, flag_key: str, experiment: str | None) -> tuple[RenderedReadout, Cached[Any]]:
-        """Return a readout and its cache entry; raises why there is none."""
+        """Return a readout and its cache entry, or raise the error that prevented computing it."""
         await self.check_known(flag_key, experiment)
         entry = self._entry(flag_key, experiment)
         return await entry.get(self._threads["viewed"], FRESH_S), entry
 
-    async def all_readouts(self, patience_s: float) -> dict[str, Cached[RenderedReadout]]:
-        """Return the entry of each flag. The first requests wait up to `patience_s` until all are computed."""
+    async def all_readouts(self, timeout_s: float) -> dict[str, Cached[RenderedReadout]]:
+        """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""
         catalog = await self.current_catalog()
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._is_warm.wait(), patience_s)
+            await asyncio.wait_for(self._is_warm.wait(), timeout_s)
         self._is_warm.set()
         return {flag_key: self._entry(flag_key) for flag_key in catalog.experiments}
 
@@ -98,7 +98,7 @@ class Site:
         return await entry.get(self._threads["details"], FRESH_S), entry
 
     async def look_up(self, compute: Callable[[], _T]) -> _T:
-        """Return content that is never cached, such as that of a unit, which may be forgotten at any time."""
+        """Compute content without caching it, such as the page of a unit, which may be forgotten at any time."""
         if self._lookups.locked():
             raise StorageUnavailable("too many units are being looked up; try again in a moment")
         async with self._lookups:
@@ -115,7 +115,9 @@ class Site:
 
     def _is_due(self, flag_key: str, catalog: Catalog) -> bool:
         """Return whether a readout needs a refresh although nobody has opened it."""
-        entry, used, current = self._entry(flag_key), self._inputs.get(flag_key), catalog.inputs.get(flag_key)
+        entry = self._entry(flag_key)
+        used = self._inputs.get(flag_key)
+        current = catalog.inputs.get(flag_key)
         if used and current and used.state != current.state:
             return True
         is_outdated = entry.error is not None or entry.value is None or current is None or current.outdate(used)
@@ -125,7 +127,7 @@ class Site:
         while True:
             await self.catalog.refresh(self._threads["catalog"])
             for key, entry in [*self._details.items()]:
-                if _DETAIL_S < entry.staleness < math.inf:  # it may name units
+                if _DETAIL_TTL_S < entry.staleness < math.inf:  # it may name units
                     del self._details[key]
             await asyncio.sleep(CATALOG_S)
 
@@ -133,9 +135,8 @@ class Site:
         """Refresh one readout at a time, the stalest first."""
         while True:
             if catalog := self.catalog.value:
-                if due := [
-                    self._entry(flag_key) for flag_key in catalog.experiments if self._is_due(flag_key, catalog)
-                ]:
+                due = [self._entry(flag_key) for flag_key in catalog.experiments if self._is_due(flag_key, catalog)]
+                if due:
                     stalest = max(due, key=lambda entry: entry.staleness)
                     await stalest.refresh(self._threads["background"])
                     continue

@@ -1,6 +1,6 @@
 """Continues a lake whose topics have changed, or that has lost records: the work of `evidence topics adopt`.
 
-Losses are recorded within the current generation. Other topics, or another partition count, start the next one.
+Losses are recorded within the current generation. Different topics or a new partition count start the next generation.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -26,12 +26,12 @@ from sinks.maintenance.losses import drop_unreadable, skip_expired, unreadable_f
 from sinks.maintenance.takeover import take_over
 from sinks.storage import Storage
 
-_PEEK: Final = 100  # offsets that are read to find the first record after a gap
+_PEEK_OFFSETS: Final = 100  # offsets that are read to find the first record after a gap
 
 
 @dataclass(slots=True)
 class Plan:
-    """What has changed, and what it costs to continue. The fields are those of the command's JSON."""
+    """What has changed, and what is lost by continuing. The command prints these fields as JSON."""
 
     generation: int = 1
     """The lake's generation afterwards."""
@@ -39,9 +39,9 @@ class Plan:
     changes: list[str] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     events_in_lost_segments: int = 0
-    """At most so many open events are lost, beside the gaps."""
+    """An upper bound on the open events that are lost in addition to the gaps."""
     open_events: int = 0
-    """Those that move to the next generation."""
+    """The number of open events that move to the next generation."""
     backlog: int = 0
     """Unread records that were placed under the old partition count."""
     mirrored: int = 0
@@ -60,7 +60,7 @@ class Adoption:
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
     """Returns their current state."""
     truncated: Collection[str] = ()
-    """Those that end before offsets that the lake has read."""
+    """The topics that end before offsets that the lake has read."""
     decoder: Decoder
     allowed_lateness: int
     clock: Callable[[], int]
@@ -84,10 +84,10 @@ class Adoption:
             plan.open_events = sum(manifest.open_events for manifest in manifests)
             plan.new_topics = [self.names[kind] for kind in self._replaced_kinds(manifests, topics)]
             mirrored = self._find_mirrored(readable, topics)
-            following = self._next_generation(readable, topics, mirrored)
+            next_generation = self._next_generation(readable, topics, mirrored)
             plan.mirrored = sum(end - first for offsets in mirrored.values() for first, end in offsets)
-            plan.backlog = following.backlog
-            plan.gaps += following.gaps
+            plan.backlog = next_generation.backlog
+            plan.gaps += next_generation.gaps
         return plan
 
     def apply(self) -> list[Gap]:
@@ -106,11 +106,11 @@ class Adoption:
             change = GenerationChange(self.storage, self.clock, self.new_id(), self.allowed_lateness, self.on_step)
             sealed = change.seal(manifests, partition_count(topics))
 
-            topics = self.topic_offsets()  # now with all copies that the fenced workers have committed
+            topics = self.topic_offsets()  # read again, to include the records that the fenced workers rerouted
             in_use = [manifest for manifest in sealed if manifest.topics]
-            following = self._next_generation(in_use, topics, self._find_mirrored(in_use, topics))
-            change.start(sealed, following)
-            gaps += following.gaps
+            next_generation = self._next_generation(in_use, topics, self._find_mirrored(in_use, topics))
+            change.start(sealed, next_generation)
+            gaps += next_generation.gaps
         return gaps
 
     def _manifests(self) -> list[Manifest]:
@@ -144,20 +144,27 @@ class Adoption:
             yield f"The partition count changed from {old_count} to {partition_count(topics)}."
 
     def _replaced_kinds(self, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> list[Kind]:
-        return [kind for kind in KINDS if not all(self._continues(manifest, kind, topics) for manifest in manifests)]
+        return [
+            kind
+            for kind in KINDS
+            if not all(self._offsets_still_valid(manifest, kind, topics) for manifest in manifests)
+        ]
 
-    def _continues(self, manifest: Manifest, kind: Kind, topics: Mapping[str, TopicOffsets]) -> bool:
+    def _offsets_still_valid(self, manifest: Manifest, kind: Kind, topics: Mapping[str, TopicOffsets]) -> bool:
         """Return whether a partition's offsets are still valid for a kind of event."""
-        read = manifest.topics[kind]
-        if read.name != self.names[kind] or read.name in self.truncated:
+        committed = manifest.topics[kind]
+        if committed.name != self.names[kind] or committed.name in self.truncated:
             return False
-        return read.is_topic(topics[read.name].topic_id) and read.partitions <= topics[read.name].partitions
+        return (
+            committed.is_topic(topics[committed.name].topic_id)
+            and committed.partitions <= topics[committed.name].partitions
+        )
 
     # Losses
 
     def _plan_losses(self, manifest: Manifest, topics: Mapping[str, TopicOffsets], plan: Plan) -> Manifest:
         """Add a partition's losses to the plan; return its manifest without unreadable segments."""
-        for gap in self._expired(manifest, topics):
+        for gap in self._expiry_gaps(manifest, topics):
             plan.changes.append(f"Records of {gap.topic} [{gap.partition}] expired before a worker read them.")
             plan.gaps.append(gap)
 
@@ -178,32 +185,34 @@ class Adoption:
             with suppress(Fenced), fencing(self.storage, base):  # if a worker commits first, start from its manifest
                 if unreadable_files(self.storage, base):
                     gaps += drop_unreadable(self.storage, base, self.new_id(), self.clock())
-                elif expired := [*self._expired(base, topics)]:
+                elif expired := [*self._expiry_gaps(base, topics)]:
                     skip_expired(self.storage, base, expired, self.new_id(), self.clock())
                     gaps += expired
                 else:
                     return gaps
 
-    def _expired(self, manifest: Manifest, topics: Mapping[str, TopicOffsets]) -> Iterator[Gap]:
+    def _expiry_gaps(self, manifest: Manifest, topics: Mapping[str, TopicOffsets]) -> Iterator[Gap]:
         for kind in KINDS:
-            if not self._continues(manifest, kind, topics):
+            if not self._offsets_still_valid(manifest, kind, topics):
                 continue
-            read = manifest.topics[kind]
-            held = OffsetSpan(topics[read.name].first[manifest.partition], topics[read.name].end[manifest.partition])
-            if read.next_offset < held.first:
-                until = self._first_record_time(read.name, manifest.partition, held)
-                yield self._gap(manifest, kind, "expired", held.first, until)
+            committed = manifest.topics[kind]
+            retained = OffsetSpan(
+                topics[committed.name].first[manifest.partition], topics[committed.name].end[manifest.partition]
+            )
+            if committed.next_offset < retained.first:
+                until = self._first_record_time(committed.name, manifest.partition, retained)
+                yield self._gap(manifest, kind, "expired", retained.first, until)
 
-    def _first_record_time(self, topic: str, partition: int, held: OffsetSpan) -> int:
+    def _first_record_time(self, topic: str, partition: int, retained: OffsetSpan) -> int:
         """Return the time of the oldest record that a partition still has, or the current time."""
-        span = OffsetSpan(held.first, min(held.end, held.first + _PEEK))
+        span = OffsetSpan(retained.first, min(retained.end, retained.first + _PEEK_OFFSETS))
         with suppress(OffsetsLost):
             for _, _, records in [*self.reader.read({(topic, partition): span})]:
                 return record_time(records[0].timestamp)
         return self.clock()
 
     def _unread_in_old_topic(self, manifests: Sequence[Manifest], kind: Kind) -> Iterator[Gap]:
-        """Yield what is lost, or may be, with a topic that is replaced without a mirror."""
+        """Yield a gap for each partition that has, or may have, unread records in a topic replaced without a mirror."""
         old = manifests[0].topics[kind]
         topic_id = self.reader.topic_id(old.name)
         still_exists = old.name != self.names[kind] and topic_id is not None and old.is_topic(topic_id)
@@ -211,22 +220,22 @@ class Adoption:
 
         for manifest in manifests:
             next_offset = manifest.topics[kind].next_offset
-            held = spans.get(manifest.partition)
-            if held is not None and held.end > next_offset:
-                yield self._gap(manifest, kind, "topic_replaced", held.end, self.clock())
-            elif held is None and next_offset > 0:
+            retained = spans.get(manifest.partition)
+            if retained is not None and retained.end > next_offset:
+                yield self._gap(manifest, kind, "topic_replaced", retained.end, self.clock())
+            elif retained is None and next_offset > 0:
                 yield self._gap(manifest, kind, "topic_replaced", None, self.clock())
 
     def _gap(self, manifest: Manifest, kind: Kind, reason: GapReason, end: int | None, until: int) -> Gap:
         """Return the gap from a partition's next offset to `end`."""
-        read = manifest.topics[kind]
+        committed = manifest.topics[kind]
         return Gap(
-            **manifest.log(read.name)._asdict(),
+            **manifest.log(committed.name)._asdict(),
             kind=kind,
             reason=reason,
-            first_offset=read.next_offset,
+            first_offset=committed.next_offset,
             next_offset=end,
-            records=None if end is None else end - read.next_offset,
+            records=None if end is None else end - committed.next_offset,
             since=manifest.watermark and min(manifest.watermark, until),
             until=until,
             recorded_at=self.clock(),

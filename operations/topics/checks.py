@@ -1,4 +1,4 @@
-"""All that `evidence topics check` reports: the configuration of the topics, the worker's checks, and other readers."""
+"""`evidence topics check`: checks the topics' configuration, whether workers can start, and who else reads them."""
 
 from collections.abc import Iterator, Mapping
 

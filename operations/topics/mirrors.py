@@ -41,23 +41,23 @@ def _event_fields(*names: str) -> list[pa.Field]:
     return [utf8(EVENT).field(name).with_nullable(True) for name in names]  # noqa: FBT003 - pyarrow's signature
 
 
-_PLACE: Final = [pa.field("topic", pa.string()), pa.field("partition", pa.int32()), pa.field("offset", pa.int64())]
+_POSITION: Final = [pa.field("topic", pa.string()), pa.field("partition", pa.int32()), pa.field("offset", pa.int64())]
 _CONTENT: Final = _event_fields(
     *("kind", "flag_key", "unit_id", "event_time", "checksum"),
     *("event", "variation", "guardrail", "trace_id", "event_id", "values"),
 )
 _REFUSAL: Final = [*_event_fields("kind", "record_time", "event_time", "unit_id"), pa.field("reason", pa.string())]
 _SCHEMAS: Final = {
-    "arrived": pa.schema([*_PLACE, *_CONTENT]),
-    "rejected": pa.schema([*_PLACE, *_REFUSAL]),
-    "deleted": pa.schema(_PLACE),
+    "arrived": pa.schema([*_POSITION, *_CONTENT]),
+    "rejected": pa.schema([*_POSITION, *_REFUSAL]),
+    "deleted": pa.schema(_POSITION),
     "known": pa.schema(_CONTENT),
     "refused": pa.schema(_REFUSAL),
 }
 
 
 class MirrorSearch:
-    """Compares new topics with the lake as some manifests have it."""
+    """Compares new topics with the lake's content as of the given manifests."""
 
     def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: Decoder, now: int) -> None:
         self._storage = storage
@@ -65,7 +65,7 @@ class MirrorSearch:
         self._decoder = decoder
         self._now = now
         self._suppression = Suppression(Tombstones(storage, manifests[0].lake_id))
-        self._oldest = LATEST  # of all times in the new topics
+        self._oldest = LATEST  # the earliest event time or record time in the new topics
         self._expired_before = max(manifest.expired_before for manifest in manifests)
 
         # Retention deletes an event with the day on which its window began, which may be before its own day.
@@ -103,8 +103,8 @@ class MirrorSearch:
 
             scratch.define(_RULES)
             mirrored: Mirrored = {}
-            for topic, partition, first, following in scratch.rows("FROM mirrored"):
-                mirrored.setdefault((topic, partition), []).append((first, following))
+            for topic, partition, first, end in scratch.rows("FROM mirrored"):
+                mirrored.setdefault((topic, partition), []).append((first, end))
             return mirrored
 
     def _store_records(
@@ -122,12 +122,12 @@ class MirrorSearch:
         rejected = []
         deleted = []
         for refusal in decoded.refused:
-            place = (topic, partition, refusal.record.offset)
+            position = (topic, partition, refusal.record.offset)
             time = record_time(refusal.record.timestamp)
             names = names_in(refusal.record, self._decoder.book)
-            rejected.append((*place, kind, time, names.event_time, names.unit or "", refusal.reason))
+            rejected.append((*position, kind, time, names.event_time, names.unit or "", refusal.reason))
             if time < self._expired_before:
-                deleted.append(place)
+                deleted.append(position)
         scratch.add("rejected", rejected)
         scratch.add("deleted", deleted)
 
@@ -143,7 +143,7 @@ class MirrorSearch:
             for events in stored(segment, self._storage.source(segment)).tables(_SCHEMAS["known"].names):
                 yield "known", events
 
-        kinds = {(span.generation, span.topic): span.kind for each in self._manifests for span in each.logs()}
+        kinds = {(span.generation, span.topic): span.kind for peer in self._manifests for span in peer.logs()}
         longest_window = max((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
         for file in table_files(self._storage, manifest):
             if file.table == "facts" or day_of(file) + DAY + longest_window < self._oldest:

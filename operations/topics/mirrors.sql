@@ -1,7 +1,7 @@
 -- Finds the records of new topics that the lake has read before, at other offsets.
 --
 -- `arrived` has the valid events in the new topics and `rejected` the other records. `known` has the events of the lake,
--- and `refused` its refused records. Files of older formats lack some columns, and those match anything.
+-- and `refused` its refused records. A column that a file of an older format lacks matches any value.
 
 CREATE MACRO agrees(stored, arriving) AS stored IS NULL OR stored IS NOT DISTINCT FROM arriving;
 CREATE MACRO sorted_entries(entries) AS coalesce(list_sort(map_entries(entries)), []);
@@ -25,8 +25,8 @@ SEMI JOIN known
         AND (known."values" IS NULL OR sorted_entries(known."values") = sorted_entries(arrived."values"))
     );
 
--- A row is an invalid record that the lake has refused, by one of its two times. The lake has no content of these, so each
--- of its rows matches once.
+-- A row is an invalid record that the lake has refused, matched by event time or by record time. The lake does not store
+-- the content of refused records, so each of its rows may match only one record.
 CREATE MACRO known_refusals(by_event_time) AS TABLE
 WITH counted AS (
     SELECT kind, reason, coalesce(unit_id, '') AS unit_id, if(by_event_time, event_time, record_time) AS time, count(*) AS n
@@ -38,7 +38,7 @@ FROM (SELECT *, if(by_event_time, event_time, record_time) AS time FROM rejected
 JOIN counted USING (kind, reason, unit_id, time)
 QUALIFY row_number() OVER (PARTITION BY kind, reason, unit_id, time ORDER BY "offset") <= n;
 
--- A row is a range of offsets to skip: the records above, and those that the lake has `deleted`.
+-- A row is a range of offsets to skip: the records above, and the records that the lake has `deleted`.
 CREATE VIEW mirrored AS
 WITH numbered AS (
     SELECT *, "offset" - row_number() OVER (PARTITION BY topic, "partition" ORDER BY "offset") AS run

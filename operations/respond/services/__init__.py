@@ -1,4 +1,4 @@
-"""The flag services that a flag can be rolled back in, one module each."""
+"""The flag services that can roll a flag back, one module per service. Start with `HttpService` in `base.py`."""
 
 import re
 from pathlib import Path
@@ -44,10 +44,10 @@ def flag_service(name: ServiceName, *, url: str, token: str, project: str, envir
     if not re.fullmatch(r"https?://[!-~]+", url):
         raise SettingsError(f"{name} needs --url, beginning with https:// or http://; set it")
     if service is not Webhook:
-        url = re.sub("/(api|console/v1|flags/v1)$", "", url.rstrip("/"))  # paths begin with these
+        url = re.sub("/(api|console/v1|flags/v1)$", "", url.rstrip("/"))  # request paths include these prefixes
 
-    given = {"FLAGS_TOKEN": token, "--project": project, "--environment": environment}
-    if missing := [option for option in service.needs if not given[option]]:
+    options = {"FLAGS_TOKEN": token, "--project": project, "--environment": environment}
+    if missing := [option for option in service.needs if not options[option]]:
         raise SettingsError(f"{name} needs more settings; set {' and '.join(missing)}")
 
     headers = {service.token_header: service.token_prefix + token.strip()} if token else {}

@@ -14,7 +14,7 @@ from urllib.request import HTTPRedirectHandler, Request, build_opener
 from operations.respond.rollback import FlagServiceUnavailable, RollbackRefused
 
 _TIMEOUT_S: Final = 10
-_LONGEST_LIMIT_S: Final = 900
+_MAX_RETRY_AFTER_S: Final = 900
 _RETRIED: Final = {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}
 _FIXES: Final = {
     401: "check the token",
@@ -36,16 +36,16 @@ class NotFound(RollbackRefused):
 
 @dataclass(slots=True)
 class Api:
-    """A base URL, and the headers of every request."""
+    """A rate-limited HTTP client for one base URL."""
 
     url: str = field(repr=False)
     headers: Mapping[str, str] = field(repr=False)
     retried: frozenset[int] = frozenset()
-    """Statuses that this service gives for a passing problem, besides the usual ones."""
+    """Additional statuses that mean a transient problem in this service."""
     pause_s: float = 0.0
-    """Between the starts of two requests, of any threads."""
-    _next_at: float = 0.0  # monotonic seconds, like the next
-    _limited_until: float = 0.0
+    """The minimum time between the starts of two requests, across all threads."""
+    _next_at: float = 0.0  # monotonic seconds
+    _limited_until: float = 0.0  # monotonic seconds
     _turn: threading.Lock = field(default_factory=threading.Lock)
 
     def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
@@ -63,8 +63,8 @@ class Api:
         except HTTPError as error:
             error.close()
             if (seconds := error.headers.get("Retry-After", "")).isdecimal():
-                self._limited_until = time.monotonic() + min(int(seconds), _LONGEST_LIMIT_S)
-            raise _explain(error.code, _RETRIED | self.retried) from None
+                self._limited_until = time.monotonic() + min(int(seconds), _MAX_RETRY_AFTER_S)
+            raise _error_for_status(error.code, _RETRIED | self.retried) from None
         except (OSError, HTTPException) as error:
             cause = type(getattr(error, "reason", error)).__name__
             raise FlagServiceUnavailable(f"the flag service cannot be reached ({cause})") from None
@@ -77,7 +77,7 @@ class Api:
             self._next_at = time.monotonic() + self.pause_s
 
 
-def _explain(status: int, retried: Collection[int]) -> Exception:
+def _error_for_status(status: int, retried: Collection[int]) -> Exception:
     problem = f"the flag service answered HTTP {status}"
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in retried:
         return FlagServiceUnavailable(problem)

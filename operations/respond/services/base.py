@@ -1,4 +1,4 @@
-"""What the flag services with an HTTP API share."""
+"""The base class and shared functions of the flag services that have an HTTP API."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
@@ -27,7 +27,7 @@ class HttpService(ABC):
     headers: ClassVar[Mapping[str, str]] = {}
     retried: ClassVar[frozenset[int]] = frozenset()
     pause_s: ClassVar[float] = 0.0
-    """Between two requests, to keep to the rate limit."""
+    """The minimum time between two requests, for the service's rate limit."""
     needs: ClassVar[tuple[str, ...]] = ("FLAGS_TOKEN", "--project", "--environment")
 
     @abstractmethod
@@ -43,7 +43,9 @@ def check_environment(environment: str, known: Collection[str]) -> None:
 
 def find_target(rollback: Rollback, variations: Sequence[Json], service: str) -> Json:
     """Return the target among a flag's variations, by its name or else by its value."""
-    matching = [each for each in variations if rollback.is_target(each.get("name"), each.get("value"))]
+    matching = [
+        variation for variation in variations if rollback.is_target(variation.get("name"), variation.get("value"))
+    ]
     if not matching:
         raise RollbackRefused(f"the flag has no variation {rollback.target} in {service}; give one this name")
     return max(matching, key=lambda variation: variation.get("name") == rollback.target)

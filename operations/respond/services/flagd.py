@@ -21,7 +21,10 @@ class FlagdFile:
         self._path = path
         self._is_yaml = path.suffix in {".yaml", ".yml"}
         self._edited_before: dict[int, int] = {}
-        """By the time of an own write: the last edit by someone else. Rolling back one flag restarts no other."""
+        """Maps the time of each of our writes to the time of the last edit by someone else.
+
+        Otherwise, rolling back one flag would look like a person's change to the other flags in the file.
+        """
 
     def roll_back(self, rollback: Rollback) -> str:
         try:
@@ -33,7 +36,7 @@ class FlagdFile:
         return f"Set the flag to {rollback.target} in {self._path.name}"
 
     def _change(self, path: Path, rollback: Rollback) -> None:
-        yaml = YAML()  # threads cannot share one
+        yaml = YAML()  # an instance is not thread-safe
         yaml.preserve_quotes = True
         text = path.read_text(encoding="utf-8-sig")
         document: Any = yaml.load(text) if self._is_yaml else json.loads(text)
@@ -64,14 +67,14 @@ class FlagdFile:
 
 
 def _find_flag(flags: Any, key: str, file: str) -> Any:  # noqa: ANN401 - JSON or YAML
-    """Return a flag of a map by key, or of a list in which each flag has its `key`."""
+    """Return the flag with this key. `flags` is a map by key, or a list of flags that have a field `key`."""
     pairs = [(flag.get("key"), flag) for flag in flags] if isinstance(flags, list) else flags.items()
-    found = [flag for name, flag in pairs if name == key]
-    if not found:
+    matches = [flag for name, flag in pairs if name == key]
+    if not matches:
         raise RollbackRefused(f"{file} does not have this flag")
-    if len(found) > 1:
-        raise RollbackRefused(f"{file} has this flag in {len(found)} flag sets; change the right one by hand")
-    return found[0]
+    if len(matches) > 1:
+        raise RollbackRefused(f"{file} has this flag in {len(matches)} flag sets; change the right one by hand")
+    return matches[0]
 
 
 def _variant_name(key: object) -> str:

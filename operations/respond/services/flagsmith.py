@@ -11,7 +11,7 @@ _FLAGSMITH_FIELDS: Final = {"unicode": "string_value", "int": "integer_value", "
 
 
 class Flagsmith(HttpService):
-    """A disabled feature keeps its value and its variants, so these are changed too; so are its segment overrides."""
+    """Disables the feature and its segment overrides. Also resets its value and variants, which disabling keeps."""
 
     default_url = "https://api.flagsmith.com"
     token_prefix = "Api-Key "  # noqa: S105 - no secret
@@ -20,7 +20,8 @@ class Flagsmith(HttpService):
         feature = self._find_feature(rollback.signal.flag_key)
         path = url_path("/api/__future__/environments/{}/features/{}/", self.environment, feature["id"])
         flag = self.api.get(path)
-        default, overrides = flag["environment_default"], flag["segment_overrides"]
+        default = flag["environment_default"]
+        overrides = flag["segment_overrides"]
         value, served = _flagsmith_value(rollback, feature, [default, *overrides])
         changed_at = self._changed_at(feature["id"], has_overrides=bool(overrides))
         rollback.authorize(changed_at, "disable the feature and its variants in Flagsmith", served)
@@ -42,9 +43,8 @@ class Flagsmith(HttpService):
         return f"Disabled the feature, its variants and its segment overrides in Flagsmith, so users get {served}"
 
     def _find_feature(self, name: str) -> Json:
-        features: list[Json] = self.api.get(url_path("/api/v1/projects/{}/features/?search={}", self.project, name))[
-            "results"
-        ]
+        path = url_path("/api/v1/projects/{}/features/?search={}", self.project, name)
+        features: list[Json] = self.api.get(path)["results"]
         for feature in features:
             if feature["name"] == name:
                 return feature
@@ -55,35 +55,35 @@ class Flagsmith(HttpService):
         states = self.api.get(defaults)["results"]
         if has_overrides:
             environment = states[0]["environment"]
-            every = url_path("/api/v1/features/featurestates/?environment={}&feature={}", environment, feature)
-            states += self.api.get(every)["results"]
+            all_states = url_path("/api/v1/features/featurestates/?environment={}&feature={}", environment, feature)
+            states += self.api.get(all_states)["results"]
         return max(microseconds(state["updated_at"]) for state in states)
 
 
 def _flagsmith_value(rollback: Rollback, feature: Json, states: Sequence[Json]) -> tuple[Json | None, str]:
-    """Return the value that a feature should have, and what users then get. An on/off feature has none."""
+    """Return the value that a feature should have, or None for an on/off feature, and what users then get."""
     options = feature.get("multivariate_options") or ()
-    named = [(option.get("key"), _typed(option[_FLAGSMITH_FIELDS[option["type"]]])) for option in options]
+    named = [(option.get("key"), _to_api_value(option[_FLAGSMITH_FIELDS[option["type"]]])) for option in options]
     unnamed = [(None, state["value"]) for state in states if (state.get("value") or {}).get("value")]
     if not named and not unnamed:
         rollback.check_disabling()
         return None, CODE_DEFAULT
 
     planned = rollback.contract.flag.variations.get(rollback.target) if rollback.contract else None
-    of_file = [(rollback.target, _typed(planned))] if isinstance(planned, str | bool) else []
-    for name, value in [*named, *unnamed, *of_file]:
+    from_flag_file = [(rollback.target, _to_api_value(planned))] if isinstance(planned, str | bool) else []
+    for name, value in [*named, *unnamed, *from_flag_file]:
         if rollback.is_target(name, value["value"]):
             return value, rollback.target
 
-    # Flagsmith calls the value beside the variants "control".
-    base = states[0].get("value") or _typed("")
+    # Flagsmith calls a multivariate feature's base value "control".
+    base = states[0].get("value") or _to_api_value("")
     has_harmful_variant = any(rollback.is_harmful(name, value["value"]) for name, value in named)
     if rollback.target == "control" and has_harmful_variant and not rollback.variations(None, base["value"]):
         return base, rollback.target
     raise RollbackRefused(f"no value of the feature in Flagsmith is {rollback.target}; add a variant with this key")
 
 
-def _typed(value: str | int) -> Json:
+def _to_api_value(value: str | int) -> Json:
     """Return a value as Flagsmith's API takes it."""
     if isinstance(value, str):
         return {"type": "string", "value": value}

@@ -5,7 +5,7 @@ from operations.respond.services.base import HttpService, check_environment, mic
 
 
 class GrowthBook(HttpService):
-    """A disabled feature has the default value of the service's code."""
+    """Disables the feature. SDKs then return the default value from the calling code."""
 
     default_url = "https://api.growthbook.io"
     token_prefix = "Bearer "  # noqa: S105 - no secret

@@ -7,7 +7,7 @@ from operations.respond.services.base import HttpService, check_environment, fin
 
 
 class LaunchDarkly(HttpService):
-    """A flag that is off serves its off variation, which is the last one unless someone chose another."""
+    """Turns the flag off, and makes the target its off variation. By default, that would be the last variation."""
 
     default_url = "https://app.launchdarkly.com"
     retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the flag at the same time

@@ -43,7 +43,7 @@ class Optimizely(HttpService):
         return f"Disabled {change} and set its default, so users get {served}"
 
     def _find_target(self, rollback: Rollback, flag: str, keys: set[str]) -> str:
-        """Return the key of the target, which no rule may serve yet."""
+        """Return the key of the target. If no rule serves it yet, look it up among all variations of the flag."""
         if not any(rollback.is_target(key, _SWITCH.get(key, key)) for key in keys):
             keys = {variation["key"] for variation in self.api.get(f"{flag}/variations?per_page=100")["items"]}
         variations = [{"name": key, "value": _SWITCH.get(key, key)} for key in sorted(keys)]

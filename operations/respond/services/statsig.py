@@ -11,7 +11,7 @@ _DEFAULTS: Final = "Statsig's default values, which we cannot read and which nee
 
 
 class Statsig(HttpService):
-    """Disables the harmful group of an experiment, which can be undone; a decision would end the test for good."""
+    """Disables an experiment's harmful group, which can be undone. Making a decision would end the test for good."""
 
     default_url = "https://statsigapi.net"
     token_header = "STATSIG-API-KEY"  # noqa: S105 - no secret
@@ -44,7 +44,7 @@ class Statsig(HttpService):
 
 
 def _harmful_groups(rollback: Rollback, groups: Sequence[Json]) -> list[str]:
-    """Return the names of the groups to disable. Of just two groups, the one beside control needs no matching name."""
+    """Return the names of the groups to disable. With only two groups, the non-control group may have any name."""
     variations = {group["name"]: _variations(rollback, group) for group in groups}
     if harmful := [name for name in variations if variations[name] == {rollback.signal.variation}]:
         return harmful
@@ -56,6 +56,7 @@ def _harmful_groups(rollback: Rollback, groups: Sequence[Json]) -> list[str]:
 
 
 def _variations(rollback: Rollback, group: Json) -> set[str]:
-    """Return what a group stands for in the flag file: by its name, or else by its parameters."""
-    name, parameters = group["name"], group.get("parameterValues") or {}
+    """Return the flag file's variations that match a group, by its name or else its parameters."""
+    name = group["name"]
+    parameters = group.get("parameterValues") or {}
     return rollback.variations(name, None) or rollback.variations(name.lower(), parameters)

@@ -8,14 +8,16 @@ from operations.respond.services.base import HttpService, check_environment, mic
 
 
 class Unleash(HttpService):
-    """A flag has no change time, but its events do."""
+    """Disables the flag. The time of its last change comes from its event log, since the flag does not record it."""
 
     _NO_CHANGE: Final = re.compile("tagged|favorited|stale|metadata|link")
 
     def roll_back(self, rollback: Rollback) -> str:
         key = rollback.signal.flag_key
         path = url_path("/api/admin/projects/{}/features/{}", self.project, key)
-        check_environment(self.environment, [each["name"] for each in self.api.get(path)["environments"]])
+        environments = self.api.get(path)["environments"]
+        check_environment(self.environment, [environment["name"] for environment in environments])
+
         try:
             events = self.api.get(url_path("/api/admin/search/events?feature=IS:{}", key))["events"]
         except RollbackRefused:  # older servers have only this endpoint, which newer ones deprecate

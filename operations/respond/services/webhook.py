@@ -7,7 +7,7 @@ from operations.respond.services.base import HttpService
 
 
 class Webhook(HttpService):
-    """The receiver knows when the flag was changed, and decides."""
+    """Posts the signal. The receiver must check when the flag was last changed, and decide what to do."""
 
     token_prefix = "Bearer "  # noqa: S105 - no secret
     needs = ()
