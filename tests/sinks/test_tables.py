@@ -159,7 +159,7 @@ def test_ids_of_units_that_return_have_a_dictionary(units, has_dictionary):
     [((4, 0, 4), [4, 4]), ((4, 1, 4), [4, 5]), ((4, 4, 4), [4, 4, 4]), ((3, 0, 9), [12]), ((9, 0, 3), [12])],
 )
 def test_a_kind_of_event_has_its_own_row_group_unless_it_is_rare(monkeypatch, counts, groups):
-    monkeypatch.setattr("sinks.formats.parquet._FEWEST_GROUP_ROWS", 4)
+    monkeypatch.setattr("sinks.formats.parquet._MIN_GROUP_ROWS", 4)
     storage = MemoryStorage()
     kinds = zip(("exposure", "guardrail", "outcome"), counts, strict=True)
     rows = table("events", *({"kind": kind} for kind, count in kinds for _ in range(count)))
@@ -170,7 +170,7 @@ def test_a_kind_of_event_has_its_own_row_group_unless_it_is_rare(monkeypatch, co
 
 
 def test_kinds_that_alternate_share_a_row_group(monkeypatch):
-    monkeypatch.setattr("sinks.formats.parquet._FEWEST_GROUP_ROWS", 4)
+    monkeypatch.setattr("sinks.formats.parquet._MIN_GROUP_ROWS", 4)
     storage = MemoryStorage()
     rows = table("unjoined", *({"kind": kind} for kind in ("exposure", "outcome") * 10))
     (file,) = stage_table(storage, "unjoined", rows, stamp())

@@ -123,7 +123,7 @@ def test_sent_letters_count_however_many_problems_others_have() -> None:
 def test_a_replay_that_is_killed_at_any_points_sends_each_once(deaths: list[int], batch: int) -> None:
     desk = Desk(topics_with(refused(7)))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("operations.dead_letters.replay._BATCH", batch)
+        patch.setattr("operations.dead_letters.replay._MAX_BATCH_LETTERS", batch)
         for lives in deaths:
             with suppress(KafkaUnavailable):
                 desk.replay(lives)

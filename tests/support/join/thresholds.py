@@ -33,7 +33,7 @@ SMALL = (
     (archives, "LISTED", (dict.fromkeys(archives.LISTED, 1), dict.fromkeys(archives.LISTED, 3))),
     (archives, "_LARGEST", (1, 4)),
     (parquet, "ROW_GROUP_ROWS", (1, 3)),
-    (parquet, "_FEWEST_GROUP_ROWS", (1, 2)),
+    (parquet, "_MIN_GROUP_ROWS", (1, 2)),
     (parquet, "_RETURNS", (1, 2)),
     (file_index, "_MOST_TAGS", (0, 1)),
     (compaction, "ROW_GROUP_ROWS", (1, 3)),
