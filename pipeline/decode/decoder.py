@@ -6,10 +6,9 @@ valid event. `RecordJudge` says why a record is refused.
 """
 
 from codecs import BOM_UTF8
-from collections import Counter, deque
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from itertools import chain, islice
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from itertools import chain
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
@@ -27,14 +26,7 @@ from contracts.flags import ContractBook
 from contracts.records import Headers, Record, unframed
 from contracts.times import EARLIEST, LATEST, UNSET, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
-from pipeline.decode.envelopes import (
-    SPEC_VERSION,
-    Opened,
-    in_headers,
-    open_binary_batch,
-    open_cloudevent,
-    open_envelope,
-)
+from pipeline.decode.envelopes import SPEC_VERSION, Opened, in_headers, open_envelope
 from pipeline.decode.event_batch import EventRows, NameCombinations, checksums_of, event_batch
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import Insights
@@ -87,8 +79,7 @@ class Decoder:
         self._judge = RecordJudge(book, max_value_bytes, max_future_us)
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
-        kept = {name for contract in book for name in contract.named_fields}
-        self._spellings = {kind: Spellings(kind, reader, kept) for kind, reader in self._readers.items()}
+        self._spellings = {kind: Spellings(kind, reader) for kind, reader in self._readers.items()}
         self._insights = {kind: Insights(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
 
@@ -117,12 +108,8 @@ class Decoder:
         if isinstance(values, pa.ChunkedArray):
             raise MemoryError("more than 2 GiB of values in one call; decode fewer records at a time")  # noqa: TRY004
         checksums = checksums_of(texts)
-        envelopes = open_binary_batch(headers)
-        plain = self._events_in(texts, values, () if envelopes else headers)
+        plain = self._events_in(texts, values, headers)
         structs, refused, odd = self._read(kind, records, plain, now_us)
-        for row, envelope in enumerate(envelopes or ()):
-            if row not in refused:
-                _filled(structs[row], envelope)
 
         record_times, event_times, wrong = self._times(records, headers, structs, now_us)
         names = self._names[kind]
@@ -200,16 +187,6 @@ class Decoder:
                 elif fields is not None:
                     odd[row] = fields
                 structs.append(read)
-                if not spelled:
-                    for read, fields in self._read_envelopes(kind, records, row + 1):
-                        if fields is not None:
-                            odd[len(structs)] = fields
-                        structs.append(read)
-                        next(rest)
-                elif fields and (alike := spellings.read_alike(texts, row + 1, fields)):
-                    structs += alike
-                    odd |= dict.fromkeys(range(row + 1, len(structs)), fields)
-                    deque(islice(rest, len(alike)), maxlen=0)
         if reader.blank is not known:  # it learned names, for which the structs before that have no fields
             return self._read(kind, records, texts, now_us)
         return structs, refused, odd
@@ -254,27 +231,6 @@ class Decoder:
         elif value.startswith(BOM_UTF8):
             odd = ()
         return event, odd
-
-    def _read_envelopes(self, kind: Kind, records: Sequence[Record], first: int) -> Iterator[_Read]:
-        """Read on from row `first` for as long as records are usual CloudEvents or insights.
-
-        A producer wraps all its events alike, and to try the other readers first would take 2 µs for each.
-        """
-        read_insight = self._insights[kind].read
-        most = self._judge.max_value_bytes
-        with suppress(Exception):  # any type, which means: read this record alone
-            for row in range(first, len(records)):
-                value = records[row].value
-                headers = records[row].headers
-                if value is None or len(value) > most:
-                    return
-                if (envelope := open_cloudevent(value, headers)) is not None:
-                    read = self._read_opened(kind, envelope)
-                else:
-                    read = None if in_headers(headers) else read_insight(value)
-                if read is None:
-                    return
-                yield read
 
     def _read_opened(self, kind: Kind, envelope: Opened) -> _Read | None:
         """Read the event in an envelope, if it has known names and a known spelling."""

@@ -18,8 +18,7 @@ from base64 import b64decode
 from codecs import BOM_UTF8
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from itertools import repeat
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -76,12 +75,6 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
     return _cloudevent(payload, headers) or Opened(payload)
 
 
-def open_cloudevent(value: bytes, headers: Headers) -> Opened | None:
-    """Return what `open_envelope` does if the record is a usual CloudEvent, and None for others. Raises Broken."""
-    payload = unframed(value) or value
-    return _cloudevent(payload, headers) if payload[:1] == b"{" else None
-
-
 # CloudEvents
 
 SPEC_VERSION: Final = "specversion"
@@ -122,29 +115,6 @@ def in_headers(headers: Headers) -> bool:
         if name == _CONTENT_TYPE:
             content_type = value
     return content_type is not None and _media_type(content_type).startswith(_MEDIA)
-
-
-def open_binary_batch(headers: Sequence[Headers]) -> list[Opened] | None:
-    """Return the IDs and times, without texts, of CloudEvents in binary mode that all have the same header names.
-
-    That takes a third of the time of opening each. Returns None for any other records, or if one is broken.
-    """
-    if not any(name == _MARK for name, _ in headers[0]):
-        return None
-    try:
-        by_name: dict[str, Sequence[Any]] = {}
-        for of_each_record in zip(*headers, strict=True):
-            [name] = set(map(itemgetter(0), of_each_record))
-            by_name[name] = list(map(itemgetter(1), of_each_record))
-
-        versions, numbers, sources, types = (list(map(bytes.decode, by_name[name])) for name in _HEADERS[:-1])
-        times = list(map(bytes.decode, by_name[_TIME])) if _TIME in by_name else repeat(None)
-        is_structured = any(_media_type(each).startswith(_MEDIA) for each in set(by_name.get(_CONTENT_TYPE, ())))
-    except (AttributeError, KeyError, TypeError, ValueError):  # a header is absent, null or not UTF-8
-        return None
-    if is_structured or set(versions) != {"1.0"} or not all(map(all, (numbers, sources, types))):
-        return None
-    return list(map(Opened, repeat(b""), map(_event_id, sources, numbers), times))
 
 
 def _cloudevent(text: bytes, headers: Headers) -> Opened | None:

@@ -5,12 +5,11 @@ struct of its own. That has the producer's names, and takes any value where the 
 through the rules of `contracts.wire_forms`: 1 to 4 µs for an event, instead of 40.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from math import isnan, nan
-from typing import Annotated, Any, Final, Self
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -22,7 +21,6 @@ from contracts.wire_forms import (
     FieldReader,
     Json,
     OddField,
-    OddText,
     field_meant,
     is_other_kind,
     read_other,
@@ -36,11 +34,6 @@ Spelled = tuple[Struct, tuple[OddField, ...]]
 
 _MOST_SPELLINGS: Final = 4  # each one that does not fit takes 1 µs
 _MOST_FIELDS: Final = 100  # of a spelling whose values need a look; each takes 0.1 µs, even where it is absent
-
-_Decode = Callable[[Any], Struct]
-
-_WORDS: Final = Annotated[str, msgspec.Meta(pattern="[b-dg-kmpqv-xzB-DG-KMPQV-XZ]")]
-"""Text with a letter that no number or boolean has."""
 
 _ABSENT: Final = object()
 _NO_NUMBER: Final = str | list[Any] | dict[str, Any] | None
@@ -89,13 +82,8 @@ class Spelling:
 class Spellings:
     """The spellings that one kind of event comes in."""
 
-    def __init__(self, kind: Kind, reader: FastReader, kept: Collection[str] = ()) -> None:
-        """Start without any; `reader` knows the names of metrics, and checks the results.
-
-        Only the odd fields that are `kept` need their own text.
-        """
-        self._kept = kept
-        self._skipping: dict[tuple[OddField, ...], _Decode | None] = {}
+    def __init__(self, kind: Kind, reader: FastReader) -> None:
+        """Start without spellings; `reader` knows the names of metrics, and checks the results."""
         self._kind = kind
         self._reader = reader
         self._spellings: list[Spelling] = []
@@ -113,33 +101,6 @@ class Spellings:
                 continue
         return None
 
-    def read_alike(self, texts: Sequence[bytes | None], first: int, odd: tuple[OddField, ...]) -> list[Struct]:
-        """Read on from a row for as long as events are standard but for these ignored texts, such as a trace ID.
-
-        That needs no Python for each event, and saves a third of the time to decode it.
-        """
-        if odd not in self._skipping and len(self._skipping) < _MOST_FIELDS:
-            self._skipping[odd] = self._compile_skipping(odd)
-        events: list[Struct] = []
-        if decode := self._skipping.get(odd):
-            with suppress(ValueError, TypeError):  # the events before the error stay in the list
-                events.extend(map(decode, map(texts.__getitem__, range(first, len(texts)))))
-        return events
-
-    def _compile_skipping(self, odd: Sequence[OddField]) -> _Decode | None:
-        standard = self._reader.fields
-        names = {field.name for field in odd if isinstance(field, OddText)}.difference(standard, self._kept)
-        is_otherwise_standard = any(
-            names <= spelling.loose
-            and spelling.loose.isdisjoint(standard)
-            and [*spelling.names] == [*spelling.names.values()]
-            for spelling in self._spellings
-        )
-        if len(names) < len(odd) or not is_otherwise_standard or resembled(self._kind, names | standard.keys()):
-            return None
-        texts = {name: StructField(f"other_{number}", _WORDS) for number, name in enumerate(names)}
-        return msgspec.json.Decoder(define_struct({**standard, **texts})).decode
-
     def learn(self, given: Mapping[str, Json] | None) -> None:
         """Learn the spelling of an event that the model has accepted, and the names that the reader has learned."""
         before = [*self._spellings]
@@ -147,7 +108,6 @@ class Spellings:
             self._add(spelling)
         if self._spellings != before or self._compiled_for is not self._reader.fields:
             self._compiled_for = self._reader.fields
-            self._skipping.clear()
             self._readers = [_compile(self._kind, spelling, self._reader) for spelling in self._spellings]
 
     def _add(self, new: Spelling) -> None:
