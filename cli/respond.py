@@ -24,8 +24,8 @@ from operations.respond.services import ServiceName, flag_service
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
+from pipeline.runtime.monitor import Monitor
 from pipeline.runtime.settings import load
-from pipeline.telemetry.monitor import Monitor
 
 
 def respond(  # noqa: PLR0913 - the options of the command

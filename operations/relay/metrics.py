@@ -7,9 +7,8 @@ from typing import Final
 
 from operations.relay.relay import Relay
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.monitor import Definition, Monitor, Sample
 from pipeline.runtime.settings import Settings
-from pipeline.telemetry.metrics import Definition
-from pipeline.telemetry.monitor import Monitor, Sample
 
 PORT: Final = 6065
 """The default for `EVIDENCE_WEB_PORT`. It differs from the worker's, so that both can run on one host."""

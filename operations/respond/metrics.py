@@ -9,8 +9,7 @@ from operations.respond.access import AccessChecks
 from operations.respond.next_steps import NextSteps
 from operations.respond.notifications import Notifier
 from operations.respond.responder import Responder
-from pipeline.telemetry.metrics import Definition
-from pipeline.telemetry.monitor import Sample
+from pipeline.runtime.monitor import Definition, Sample
 
 PORT: Final = 6064
 """The default for `EVIDENCE_WEB_PORT`."""

@@ -92,7 +92,7 @@ def make_app(
         key_serializer="raw",
         store="memory://",
         logging_config=None,
-        web_enabled=False,  # its server takes any number of connections: see `pipeline.telemetry.web`
+        web_enabled=False,  # its server takes any number of connections: see `pipeline.runtime.web_server`
         autodiscover=False,
     )
     connected = connection(settings)

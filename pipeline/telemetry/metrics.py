@@ -5,7 +5,7 @@ Counters change with each fetch, dead letter or checkpoint, never with each even
 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, Literal, NamedTuple, cast, get_args
+from typing import Final, cast, get_args
 
 import prometheus_client
 import pyarrow as pa
@@ -16,22 +16,12 @@ from prometheus_client.registry import Collector
 
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import ContractBook
+from pipeline.runtime.monitor import Definition
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from pipeline.write.staging import Maintenance
 from pipeline.write.unsaved import Unsaved
 from signals.signal import Signal
 from sinks.committing.manifest import Manifest
-
-CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-
-
-class Definition(NamedTuple):
-    """What a metric is. Its name ends in the base unit."""
-
-    kind: Literal["counter", "gauge", "histogram"]
-    labels: tuple[str, ...]
-    help: str
-
 
 METRICS: Final[Mapping[str, Definition]] = {
     "evidence_ready": Definition("gauge", (), "1 while all partitions make progress; see /readyz."),

@@ -10,8 +10,8 @@ from operations.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from operations.respond.notifications import Notifier
 from operations.respond.responder import Policy, Responder
 from operations.respond.services import flag_service
+from pipeline.runtime.monitor import Monitor
 from pipeline.runtime.settings import Settings
-from pipeline.telemetry.monitor import Monitor
 from tests.support.flag_services.apis import webhook
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.memory_storage import MemoryStorage

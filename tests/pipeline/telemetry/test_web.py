@@ -12,9 +12,11 @@ from pathlib import Path
 import pytest
 
 from operations.demo.broker import free_port
+from pipeline.runtime.monitor import CONTENT_TYPE
+from pipeline.runtime.web_server import MOST_CONNECTIONS, WebServer
 from pipeline.telemetry.health import DiskSpace, WorkerState
-from pipeline.telemetry.metrics import CONTENT_TYPE, Metrics
-from pipeline.telemetry.web import MOST_CONNECTIONS, WebServer, pages
+from pipeline.telemetry.metrics import Metrics
+from pipeline.telemetry.web import pages
 from pipeline.write.unsaved import Unsaved
 from tests.support.pipeline.lab import TOPICS
 from tests.support.pipeline.worker_states import MONO, partition, worker
@@ -103,7 +105,7 @@ async def test_a_thousand_half_sent_requests_take_few_connections_and_one_log_li
 
 @pytest.mark.asyncio
 async def test_a_client_that_is_too_slow_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pipeline.telemetry.web.SECONDS", 0.05)
+    monkeypatch.setattr("pipeline.runtime.web_server.SECONDS", 0.05)
     async with serving() as port, clients(port, 1) as readers:
         await closed(readers, 1)
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
+from typing import Final, Literal, NamedTuple
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -13,8 +14,18 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from pipeline.runtime.settings import Settings
-from pipeline.telemetry.metrics import CONTENT_TYPE, Definition
-from pipeline.telemetry.web import WebServer
+from pipeline.runtime.web_server import WebServer
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class Definition(NamedTuple):
+    """What a metric is. Its name ends in the base unit."""
+
+    kind: Literal["counter", "gauge", "histogram"]
+    labels: tuple[str, ...]
+    help: str
+
 
 Sample = tuple[str, list[str], float]
 """The name of a metric, the values of its labels, and its value."""
