@@ -15,11 +15,11 @@ from sinks.storage import Storage
 
 @dataclass(slots=True)
 class Backlog:
-    """What one worker knows about the backlog of all partitions."""
+    """Tracks whether all workers have copied the backlog to its new partitions."""
 
     storage: Storage
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
-    _ends: Mapping[str, TopicOffsets] | None = None  # of the topics, once they have all copies
+    _ends: Mapping[str, TopicOffsets] | None = None  # the topics' end offsets, once all copies are written
 
     def refresh(self) -> None:
         """Check whether all workers have copied their part. Blocks, and raises the errors of the lake and of Kafka."""

@@ -1,7 +1,6 @@
 """Reads flag files, for workers and for commands.
 
-Anything may be at their paths. Pipes, devices and huge files are errors, so that reading neither hangs nor takes all
-memory.
+Pipes, devices and huge files are reported as errors, so that reading neither hangs nor exhausts memory.
 """
 
 import logging
@@ -30,12 +29,12 @@ Sources = Mapping[str, tuple[str, str | None]]
 
 @dataclass(frozen=True, slots=True)
 class FlagFiles:
-    """The flag files of a directory. Each stands for itself: a wrong one keeps no other from being used."""
+    """The flag files of a directory. An invalid file does not prevent the use of the others."""
 
     contracts: ContractBook = field(default_factory=ContractBook)
-    """Of the valid files."""
+    """The contracts of the valid files."""
     wrong: Sequence[ContractError] = ()
-    """The first error of each other file."""
+    """The first error of each invalid file."""
 
     def usable(self) -> ContractBook:
         """Return the contracts, and log what is wrong with other files. Raises ContractError if no file is valid."""
@@ -49,43 +48,43 @@ class FlagFiles:
 def flag_files(directory: Path, sources: Sources = MappingProxyType({})) -> FlagFiles:
     """Return the flag files of a directory. Raises SettingsError if there is none.
 
-    Of several with one flag key or experiment key, only one is valid: that which `sources` has, or else the first by
-    name.
+    If several files share a flag key or experiment key, only the file that `sources` names is valid, or else the first
+    file by name.
     """
     try:
         texts = texts_at([directory])
     except SettingsError as error:
         raise SettingsError(f"EVIDENCE_FLAGS={error}") from None
     contracts: list[Contract] = []
-    wrong: list[ContractError] = []
+    errors: list[ContractError] = []
     for file, text in texts.items():
-        found = text if isinstance(text, ContractError) else _contract_in(file, text)
-        if isinstance(found, ContractError):
-            wrong.append(found)
+        result = text if isinstance(text, ContractError) else _parse_contract(file, text)
+        if isinstance(result, ContractError):
+            errors.append(result)
         else:
-            contracts.append(found)
+            contracts.append(result)
 
-    def is_other(contract: Contract) -> tuple[bool, bool]:
+    def differs_from_source(contract: Contract) -> tuple[bool, bool]:
         file, experiment = sources.get(contract.flag_key, ("", None))
         return file != Path(contract.file).name, experiment != contract.experiment_key
 
     flags: dict[str, Contract] = {}
     experiments: dict[str | None, Contract] = {}
-    for contract in sorted(contracts, key=is_other):
-        rival = flags.get(contract.flag_key) or experiments.get(contract.experiment_key)
+    for contract in sorted(contracts, key=differs_from_source):
+        conflicting = flags.get(contract.flag_key) or experiments.get(contract.experiment_key)
         try:
-            ContractBook([contract] if rival is None else [rival, contract])
+            ContractBook([contract] if conflicting is None else [conflicting, contract])
         except ContractError as error:
-            wrong.append(error)
+            errors.append(error)
             continue
         flags[contract.flag_key] = contract
         if contract.experiment_key is not None:
             experiments[contract.experiment_key] = contract
-    return FlagFiles(ContractBook(flags.values()), wrong)
+    return FlagFiles(ContractBook(flags.values()), errors)
 
 
 @lru_cache(maxsize=4_096)  # a worker reads its files every few seconds, wrong ones too
-def _contract_in(file: str, text: str) -> Contract | ContractError:
+def _parse_contract(file: str, text: str) -> Contract | ContractError:
     """Return the contract in a flag file, or what is wrong with the file: raised errors would not be cached."""
     try:
         (contract,) = read_contracts({file: text})
@@ -97,18 +96,18 @@ def _contract_in(file: str, text: str) -> Contract | ContractError:
 def texts_at(paths: Sequence[Path], *, may_be_empty: bool = False) -> dict[str, str | ContractError]:
     """Return the text of each flag file at the paths by its name, or the error that keeps it from being read.
 
-    Of a directory, that is all `*.yaml` and `*.yml`. Raises SettingsError if there is nothing at a path, or no file.
+    In a directory, reads all `*.yaml` and `*.yml`. Raises SettingsError if a path does not exist, or no file is found.
     """
-    files = dict.fromkeys(file for path in paths for file in _files(path))
+    files = dict.fromkeys(file for path in paths for file in _list_files(path))
     if not files and not may_be_empty:
         raise SettingsError(
             f"{', '.join(map(str, paths))}: no flag file (*.yaml) is there; add one, or name another directory"
         )
-    return {str(file): _text(file) for file in files}
+    return {str(file): _read_text(file) for file in files}
 
 
 def contracts_at(path: Path, *, may_be_empty: bool = False) -> ContractBook:
-    """Return the contracts in the flag files at a path. Raises the first ContractError, and what `texts_at` raises."""
+    """Return the contracts in the flag files at a path. Raises SettingsError, or the first ContractError."""
     texts = texts_at([path], may_be_empty=may_be_empty)
     for text in texts.values():
         if isinstance(text, ContractError):
@@ -116,21 +115,21 @@ def contracts_at(path: Path, *, may_be_empty: bool = False) -> ContractBook:
     return read_contracts({file: text for file, text in texts.items() if isinstance(text, str)})
 
 
-def _files(path: Path) -> list[Path]:
+def _list_files(path: Path) -> list[Path]:
     try:
         if not path.is_dir():
             path.lstat()
             return [path]
         return sorted(
-            each for each in path.iterdir() if each.suffix.lower() in _SUFFIXES and not each.name.startswith(".")
+            file for file in path.iterdir() if file.suffix.lower() in _SUFFIXES and not file.name.startswith(".")
         )
     except FileNotFoundError:
         raise SettingsError(f"{path}: does not exist; create it, or name a flag file or a directory of them") from None
     except OSError as error:
-        raise SettingsError(f"{path}: {_why(error)}; name a flag file or a directory of them") from None
+        raise SettingsError(f"{path}: {_describe_error(error)}; name a flag file or a directory of them") from None
 
 
-def _text(file: Path) -> str | ContractError:
+def _read_text(file: Path) -> str | ContractError:
     try:
         handle = os.open(file, os.O_RDONLY | os.O_NONBLOCK)  # without it, opening a pipe waits for a writer
         try:
@@ -140,7 +139,7 @@ def _text(file: Path) -> str | ContractError:
         finally:
             os.close(handle)
     except OSError as error:
-        return ContractError(str(file), 0, "file", f"cannot be read ({_why(error)}); fix it, or remove it")
+        return ContractError(str(file), 0, "file", f"cannot be read ({_describe_error(error)}); fix it, or remove it")
     if len(data) > FLAG_FILE_BYTES:
         problem = f"has more than {FLAG_FILE_BYTES // 1024} KiB; shorten it, or remove it if it is not a flag file"
         return ContractError(str(file), 0, "file", problem)
@@ -150,5 +149,5 @@ def _text(file: Path) -> str | ContractError:
         return ContractError(str(file), data.count(b"\n", 0, error.start) + 1, "file", "is not UTF-8; save it as UTF-8")
 
 
-def _why(error: OSError) -> str:
+def _describe_error(error: OSError) -> str:
     return error.strerror or type(error).__name__

@@ -1,9 +1,9 @@
 """Makes all workers of a lake use the same flag files, also while new ones are being deployed.
 
-Each worker brings the files of its own directory to the lake. Of different versions of one flag, the file that was
-changed last is used by all; a text that the lake has never seen counts as changed just now. So a new file holds for all
-workers within seconds, whichever of them has it first, and a worker with old files changes nothing. A flag without a
-valid file stays known: the lake has its last version.
+Each worker publishes its local flag files to the lake. If a flag has different versions, all workers use the file that
+was changed last; a text that the lake has never seen counts as changed just now. So a new file applies to all workers
+within seconds, whichever worker gets it first, and a worker with old files changes nothing. A flag without a valid file
+keeps its last version from the lake.
 """
 
 import logging
@@ -23,14 +23,14 @@ log = logging.getLogger(__name__)
 
 
 class FlagsInUse:
-    """The flag files in use, as this worker and the others have them."""
+    """Synchronizes this worker's flag files with the lake, and provides the versions that all workers use."""
 
     def __init__(self, directory: Path, store: ContractStore, clock: Callable[[], int]) -> None:
         """Read the directory, not the lake. Raises SettingsError if it has no file. `clock` returns wall-clock µs."""
         self._directory = directory
         self._store = store
         self._clock = clock
-        self._own = flag_files(directory)
+        self._local_files = flag_files(directory)
         self._book = ContractBook()
         self._in_use: Mapping[str, tuple[Release, str | None]] = {}  # by flag key: with the version of the own file
         self._problems: Sequence[str] = ()
@@ -38,12 +38,12 @@ class FlagsInUse:
     @property
     def outdated(self) -> int:
         """Number of flag files of this worker that are not used, because another worker has a newer one."""
-        return sum(own not in {None, release.version} for release, own in self._in_use.values())
+        return sum(local not in {None, release.version} for release, local in self._in_use.values())
 
     @property
     def wrong(self) -> Sequence[str]:
         """The paths of the flag files of this worker that are invalid."""
-        return [error.file for error in self._own.wrong]
+        return [error.file for error in self._local_files.wrong]
 
     def read(self) -> ContractBook:
         """Return the contracts in use; the lake has the text of each.
@@ -52,8 +52,8 @@ class FlagsInUse:
         """
         problems = self._update()
         if not self._book:
-            raise self._own.wrong[0]
-        self._log(problems)
+            raise self._local_files.wrong[0]
+        self._log_new_problems(problems)
         return self._book
 
     def changed(self) -> ContractBook | None:
@@ -63,32 +63,32 @@ class FlagsInUse:
         """
         before = self._book
         try:
-            self._log(self._update())
+            self._log_new_problems(self._update())
         except StorageUnavailable as error:
-            self._log([f"changed flag files have to wait: {error}"])
+            self._log_new_problems([f"changed flag files have to wait: {error}"])
         return None if self._book == before else self._book
 
     def _update(self) -> list[str]:
-        """Bring the own files to the lake, and use what it has then; return what is wrong."""
-        releases, problems = self._store.releases(), list[str]()
+        """Publish newer local files to the lake, then load the lake's latest versions. Return any problems."""
+        releases = self._store.releases()
+        problems = list[str]()
         try:
-            self._own = flag_files(self._directory, _sources(self._store, _latest(releases)))
+            self._local_files = flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
         except SettingsError as error:
             problems.append(f"{error}; the contracts read before stay in force")
-        for contract in self._own.contracts:
+        for contract in self._local_files.contracts:
             while (changed_at := self._release_time(contract, releases)) is not None:
                 self._store.keep(contract)
                 source = f"{socket.gethostname()}:{contract.file}"
                 self._store.release(Release(contract.flag_key, contract.version, changed_at, source), len(releases))
                 releases = self._store.releases()
         self._store.index_releases()
-        latest = _latest(releases)
+        latest = _latest_releases(releases)
         self._book = _book_of(self._store, latest)
-        self._report(latest)
-        return problems + [f"{error}; {_instead(error.file, latest)}" for error in self._own.wrong]
+        self._log_changes(latest)
+        return problems + [f"{error}; {_describe_fallback(error.file, latest)}" for error in self._local_files.wrong]
 
-    def _log(self, problems: Sequence[str]) -> None:
-        """Log the problems that are not those of the last call."""
+    def _log_new_problems(self, problems: Sequence[str]) -> None:
         for problem in problems:
             if problem not in self._problems:
                 log.error("%s", problem)
@@ -96,30 +96,30 @@ class FlagsInUse:
 
     def _release_time(self, contract: Contract, releases: Sequence[Release]) -> int | None:
         """Return when the file was changed (µs) if all workers should use it now; otherwise None."""
-        current = _latest(releases).get(contract.flag_key)
+        current = _latest_releases(releases).get(contract.flag_key)
         if current is not None and current.version == contract.version:
             return None
         try:
             changed_at = Path(contract.file).stat().st_mtime_ns // 1_000
         except OSError:  # deleted meanwhile
             changed_at = 0
-        if all(each.version != contract.version for each in releases):
+        if all(release.version != contract.version for release in releases):
             return max(changed_at, self._clock())
         return changed_at if current is None or changed_at > current.changed_at else None
 
-    def _report(self, latest: Mapping[str, Release]) -> None:
+    def _log_changes(self, latest: Mapping[str, Release]) -> None:
         """Log what has changed since the last call."""
-        files = self._own.contracts.flags
+        files = self._local_files.contracts.flags
         before = self._in_use
         self._in_use = {
             flag: (release, files[flag].version if flag in files else None) for flag, release in latest.items()
         }
-        for flag, (release, own) in self._in_use.items():
-            if before.get(flag) == (release, own):
+        for flag, (release, local_version) in self._in_use.items():
+            if before.get(flag) == (release, local_version):
                 continue
-            if own is None and _file_name(release) not in {Path(file).name for file in self.wrong}:
+            if local_version is None and _file_name(release) not in {Path(file).name for file in self.wrong}:
                 log.info("flag %s: there is no file for it here; using %s", flag, release.source)
-            elif own not in {None, release.version}:
+            elif local_version not in {None, release.version}:
                 log.warning(
                     "flag %s: %s is not used, because %s was changed later (%s) and holds for all workers; "
                     "give all workers the same file, or touch this one to use it",
@@ -128,8 +128,8 @@ class FlagsInUse:
                     release.source,
                     format_time(release.changed_at),
                 )
-            elif own is not None and before:
-                log.info("flag %s: using version %s", flag, own)
+            elif local_version is not None and before:
+                log.info("flag %s: using version %s", flag, local_version)
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,16 +141,21 @@ class Released:
 
     def with_files(self, directory: Path) -> FlagFiles:
         """Return the files of a directory, with the released versions of other flags. Raises SettingsError."""
-        own = flag_files(directory, self.sources)
-        flags, experiments = own.contracts.flags, own.contracts.experiments
-        others = [each for each in self.book if each.flag_key not in flags and each.experiment_key not in experiments]
-        return replace(own, contracts=ContractBook([*own.contracts, *others]))
+        local_files = flag_files(directory, self.sources)
+        flags = local_files.contracts.flags
+        experiments = local_files.contracts.experiments
+        others = [
+            contract
+            for contract in self.book
+            if contract.flag_key not in flags and contract.experiment_key not in experiments
+        ]
+        return replace(local_files, contracts=ContractBook([*local_files.contracts, *others]))
 
 
 def known_flags(directory: Path, storage: Storage) -> FlagFiles:
-    """Return the flag files as a worker sees them: of flags without a valid file here, it uses what the lake has.
+    """Return the flags as a worker sees them: the valid local files, and the lake's version of all other flags.
 
-    Writes nothing. If the lake cannot be read, only the own files count.
+    Writes nothing. If the lake cannot be read, returns only the local files.
     """
     try:
         return read_released(ContractStore(storage)).with_files(directory)
@@ -160,11 +165,11 @@ def known_flags(directory: Path, storage: Storage) -> FlagFiles:
 
 def read_released(store: ContractStore) -> Released:
     """Return the flag files that workers use. After the first call on a store, this takes one listing."""
-    latest = _latest(store.releases())
+    latest = _latest_releases(store.releases())
     return Released(_book_of(store, latest), _sources(store, latest))
 
 
-def _latest(releases: Sequence[Release]) -> dict[str, Release]:
+def _latest_releases(releases: Sequence[Release]) -> dict[str, Release]:
     """Return the latest release of each flag, the newest first."""
     latest: dict[str, Release] = {}
     for release in reversed(releases):
@@ -182,15 +187,15 @@ def _book_of(store: ContractStore, latest: Mapping[str, Release]) -> ContractBoo
 
 def _sources(store: ContractStore, latest: Mapping[str, Release]) -> Sources:
     """Return where the latest version of each flag comes from."""
-    return {flag: (_file_name(each), store.load(each.version).experiment_key) for flag, each in latest.items()}
+    return {flag: (_file_name(release), store.load(release.version).experiment_key) for flag, release in latest.items()}
 
 
 def _file_name(release: Release) -> str:
     return Path(release.source.partition(":")[2]).name
 
 
-def _instead(file: str, latest: Mapping[str, Release]) -> str:
-    """Return what holds in place of an invalid file."""
+def _describe_fallback(file: str, latest: Mapping[str, Release]) -> str:
+    """Describe which version is used instead of an invalid file."""
     flags = sorted(flag for flag, release in latest.items() if _file_name(release) == Path(file).name)
     if not flags:
         return "the lake has no valid version of it, so records of a flag that only this file describes are refused"

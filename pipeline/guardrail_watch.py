@@ -29,38 +29,39 @@ STALLED: Final = 5_000_000
 
 _INTERVAL: Final = 2_000_000
 _LOOK_BACK: Final = 2_000  # records per partition
-_LONGEST_AGE: Final = 10 * MINUTE  # older reports wait for the worker, which reads them in order
+_MAX_AGE: Final = 10 * MINUTE  # older reports wait for the worker, which reads them in order
 
 
 @dataclass(slots=True)
 class GuardrailWatch:
-    """Passes new guardrails of all partitions to `notice`, since the owners of the others may be gone."""
+    """Passes new guardrail events to `notice`. Reads all partitions, because their owners may be down too."""
 
     settings: Settings
     connect: Callable[[], TopicReader]
     notice: Callable[[pa.RecordBatch, int], object]
     clock: Clock
-    _lane: Lane = field(default_factory=Lane)
+    _job: Lane = field(default_factory=Lane)
     _tail: Tail | None = None
     _stalled_since: int = 0
 
     def start_due(self, book: ContractBook, read_at: int) -> None:
-        """Read in a thread if the worker has read nothing since `read_at`, in monotonic µs, which is too long ago."""
+        """Start a background read if the worker is stalled. `read_at` is the time of its last read, in monotonic µs."""
         mono = self.clock.mono()
         if mono - read_at >= STALLED and any(contract.rollback_rules for contract in book):
-            self._lane.start(partial(self._read, book, read_at), mono)
+            self._job.start(partial(self._read, book, read_at), mono)
 
     def _read(self, book: ContractBook, stalled_since: int) -> None:
-        topic, now = self.settings.guardrails_topic, self.clock.now()
+        topic = self.settings.guardrails_topic
+        now = self.clock.now()
         decoder = Decoder(book, self.settings.max_value_bytes, self.settings.max_future)
         try:
             if self._tail is None or stalled_since != self._stalled_since:
                 self._tail = Tail(self.connect(), topic, _LOOK_BACK)
                 self._stalled_since = stalled_since
             for partition, records in self._tail.read():
-                recent = [record for record in records if record_time(record.timestamp) > now - _LONGEST_AGE]
+                recent = [record for record in records if record_time(record.timestamp) > now - _MAX_AGE]
                 if recent and len(events := decoder.decode("guardrail", topic, recent, now).events):
                     self.notice(events, partition)
         except KafkaError as error:  # the worker reports outages of Kafka
             log.debug("cannot watch %s: %s", topic, error)
-        self._lane.due_at = self.clock.mono() + _INTERVAL
+        self._job.due_at = self.clock.mono() + _INTERVAL

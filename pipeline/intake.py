@@ -17,7 +17,7 @@ from pipeline.telemetry.metrics import Metrics
 from pipeline.triggers import BufferLimits
 
 WAIT_S: Final = 0.2
-"""Between looks at whether checkpoints have freed memory."""
+"""How often to check whether checkpoints have freed memory."""
 
 
 @dataclass(slots=True)
@@ -34,7 +34,7 @@ class Intake:
     """Monotonic µs at which something was read last."""
     stopped: bool = False
     """Ignore all further fetches."""
-    _copied: dict[tuple[str, int], int] = field(default_factory=dict)
+    _copy_ends: dict[tuple[str, int], int] = field(default_factory=dict)
 
     async def take(self, topic: str, number: int, fetch: Fetch) -> None:
         """Read a fetch of a topic's partition. Raises OffsetsLost if the topic no longer has the next offset."""
@@ -44,25 +44,26 @@ class Intake:
         if fetch.lost:
             await self.partitions.check_offset(owned, topic, fetch.start)
             return
-        partition, known = owned.partition, owned.fetches[topic]
-        if known.first_end is None:
-            known.first_end = fetch.end
+        partition = owned.partition
+        fetch_state = owned.fetches[topic]
+        if fetch_state.first_end is None:
+            fetch_state.first_end = fetch.end
         is_behind = fetch.next_offset < fetch.end
         for part in fetch.parts():
             await self._wait_for_memory()
             async with self.cpu_lock if is_behind else nullcontext():
                 if self.stopped or self.partitions.owned.get(number) is not owned:
                     return
-                self.read_at = known.fetched_at = self.clock.mono()
-                known.end = max(known.end, part.end)
+                self.read_at = fetch_state.fetched_at = self.clock.mono()
+                fetch_state.end = max(fetch_state.end, part.end)
                 if part.records:
-                    known.record_time = record_time(part.records[-1].timestamp)
-                before = partition.next_offsets[topic]
-                continues = partition.accept(topic, part, self.clock.now(), self.read_at)
-            if not continues:
+                    fetch_state.record_time = record_time(part.records[-1].timestamp)
+                previous_offset = partition.next_offsets[topic]
+                is_contiguous = partition.accept(topic, part, self.clock.now(), self.read_at)
+            if not is_contiguous:
                 await self.partitions.rewind(owned, topic)
                 return
-            if partition.next_offsets[topic] > before:  # else it was fetched before a seek
+            if partition.next_offsets[topic] > previous_offset:  # else it was fetched before a seek
                 self.metrics.count("evidence_records_total", topic, by=len(part.records))
             del part  # frees its memory before the next one is unpacked
 
@@ -86,33 +87,33 @@ class Intake:
             waiting[oldest].decode()
 
     def include_copy(self, topic: str, partition: int, offset: int) -> None:
-        """Move the end of the input behind a rerouted copy, which a broker has put at this offset."""
-        self._copied[topic, partition] = max(self._copied.get((topic, partition), 0), offset + 1)
+        """Extend the input to include a rerouted copy, which a broker has stored at this offset."""
+        self._copy_ends[topic, partition] = max(self._copy_ends.get((topic, partition), 0), offset + 1)
 
     async def is_at_end(self, flush: Callable[[], None], progress: Callable[[int, int], None]) -> bool:
-        """Return whether everything is read, copies included; then the topics count as at their end.
+        """Return whether all input is read, including rerouted copies. If so, mark the topics as at their end.
 
-        `flush` waits for the copies. `progress` is called with the number of offsets that are read, and of all.
+        `flush` waits for the copies. `progress` is called with the number of offsets read, and their total.
         """
         partitions = self.partitions.owned.values()
         if not self.partitions.known or any(
             owned.running or any(topic.first_end is None for topic in owned.fetches.values()) for owned in partitions
         ):
             return False
-        if self._unread(progress):
+        if self._count_unread(progress):
             return False
         await asyncio.to_thread(flush)
-        if self._unread(progress):  # copies
+        if self._count_unread(progress):  # copies
             return False
-        self._end()
+        self._mark_end_of_input()
         return True
 
-    def _end(self) -> None:
-        """Note the end of the input. A quiet partition is then as complete as the one with the newest event."""
+    def _mark_end_of_input(self) -> None:
+        """Mark all topics as at their end, and advance quiet partitions to the latest watermark of any partition."""
         partitions = self.partitions.owned.values()
         mono = self.clock.mono()
         for owned in partitions:
-            owned.partition.end(self._ends(owned), mono)
+            owned.partition.end(self._end_offsets(owned), mono)
 
         watermarks = (owned.partition.advance(mono) for owned in partitions)
         latest = max((time for time in watermarks if time is not None), default=None)
@@ -120,18 +121,18 @@ class Intake:
             for owned in partitions:
                 owned.partition.catch_up(latest)
 
-    def _unread(self, progress: Callable[[int, int], None]) -> int:
+    def _count_unread(self, progress: Callable[[int, int], None]) -> int:
         done = total = 0
         for owned in self.partitions.owned.values():
-            for topic, end in self._ends(owned).items():
+            for topic, end in self._end_offsets(owned).items():
                 total += end
                 done += min(owned.partition.next_offsets[topic], end)
         progress(done, total)
         return total - done
 
-    def _ends(self, owned: OwnedPartition) -> dict[str, int]:
+    def _end_offsets(self, owned: OwnedPartition) -> dict[str, int]:
         number = owned.partition.number
         return {
-            topic: max(known.first_end or 0, self._copied.get((topic, number), 0))
-            for topic, known in owned.fetches.items()
+            topic: max(fetch_state.first_end or 0, self._copy_ends.get((topic, number), 0))
+            for topic, fetch_state in owned.fetches.items()
         }

@@ -1,4 +1,4 @@
-"""Background work of a worker that must not wait for any other."""
+"""A recurring job of a worker that must not wait for other jobs."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,19 +9,19 @@ from functools import partial
 
 @dataclass(slots=True)
 class Lane:
-    """Runs one turn at a time, in its own thread. A shared pool would fill up with requests to a lake that hangs."""
+    """Runs in its own thread, one run at a time. A shared pool would fill up with requests to a lake that hangs."""
 
     due_at: int = 0
     """Monotonic µs."""
     _thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "lane"))
-    _turn: Future[None] | None = None
+    _last_run: Future[None] | None = None
 
     def start(self, work: Callable[[], None], mono: int) -> None:
-        """Start a turn if it is due and the last one has ended."""
-        if mono >= self.due_at and (self._turn is None or self._turn.done()):
-            self._turn = self._thread.submit(work)
+        """Start a run if it is due and the previous run has ended."""
+        if mono >= self.due_at and (self._last_run is None or self._last_run.done()):
+            self._last_run = self._thread.submit(work)
 
     async def finish(self) -> None:
-        """Wait for the running turn."""
-        if self._turn is not None:
-            await asyncio.wrap_future(self._turn)
+        """Wait for the current run."""
+        if self._last_run is not None:
+            await asyncio.wrap_future(self._last_run)

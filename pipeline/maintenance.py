@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 
 @contextmanager
 def tolerated(metrics: Metrics, step: Maintenance, partition: int) -> Iterator[None]:
-    """Log and count an error of a step, in place of raising it. Losing the partition is no error of the step."""
+    """Log and count an error of a maintenance step instead of raising it. Fenced is still raised."""
     try:
         yield
     except Fenced:

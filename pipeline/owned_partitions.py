@@ -47,7 +47,7 @@ from sinks.storage import Storage
 log = logging.getLogger(__name__)
 
 VERSION: Final = version("evidence-pipeline")
-"""Of this software, as manifests and dead letters name it."""
+"""The version of this software, as written to manifests and dead letters."""
 
 
 @dataclass(slots=True)
@@ -75,7 +75,7 @@ class OwnedPartition:
     """By topic."""
     closed_at: int
     chores_at: int
-    """No chore before; see `Scheduler`."""
+    """The earliest time of the next retention or compaction."""
     close_took: int = 0
     running: asyncio.Task[None] | None = None
     """The checkpoint or compaction that runs now."""
@@ -87,7 +87,8 @@ class OwnedPartition:
     @property
     def held(self) -> tuple[int, int]:
         """Number and bytes of the events in memory."""
-        partition, unsaved = self.partition, self.unsaved
+        partition = self.partition
+        unsaved = self.unsaved
         rows, size = (unsaved.rows, unsaved.size) if unsaved is not None else (0, 0)
         return partition.unsaved.rows + rows, partition.unsaved.size + size
 
@@ -107,21 +108,21 @@ class OwnedPartitions:
     lake_id: str
     options: PartitionOptions
     decoder: Decoder
-    """Reads the records of all partitions; `use` replaces it."""
+    """Decodes the records of all partitions."""
     send: Callable[[OutgoingRecord], None]
     clock: Clock
     new_id: Callable[[], str]
-    """That of a `Checkpointer`."""
+    """Returns a new writer ID, like `Checkpointer.new_id`."""
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
     """By number."""
     known: bool = False
-    """Whether Kafka has assigned anything yet, be it no partition."""
+    """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: int | None = None
     """Monotonic µs."""
-    _relayed: RelayProgress | None = None
+    _relay_progress: RelayProgress | None = None
     _generation: int | None = None
     _tombstones: Tombstones | None = None
-    _changing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _assignment_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def use(self, decoder: Decoder) -> None:
         """Read all further records with other flag files. Each event names the version that validated it."""
@@ -131,7 +132,7 @@ class OwnedPartitions:
 
     def follow(self, relayed: RelayProgress | None) -> None:
         """Limit the watermarks to what relays have published; None if there is no relay."""
-        self._relayed = relayed
+        self._relay_progress = relayed
         for owned in self.owned.values():
             owned.partition.relay_limit.follow(relayed)
 
@@ -148,7 +149,7 @@ class OwnedPartitions:
 
     async def _take_over(self, assigned: set[TP]) -> Mapping[TP, int]:
         topics = self.settings.topics
-        async with self._changing:
+        async with self._assignment_lock:
             numbers = {tp.partition for tp in assigned if tp.topic in topics}
             for number in self.owned.keys() - numbers:
                 log.info("partition %d: given up", number)
@@ -166,10 +167,10 @@ class OwnedPartitions:
             await self.refresh_tombstones()
             missing = sorted(numbers)
             while missing:
-                recoveries = [self._own(number, states) for number in missing]
-                for fault in await asyncio.gather(*recoveries, return_exceptions=True):
-                    if fault is not None:  # of the first partition, so that the same topics give the same error
-                        raise fault
+                recoveries = [self._resume_partition(number, states) for number in missing]
+                for error in await asyncio.gather(*recoveries, return_exceptions=True):
+                    if error is not None:  # of the first partition, so that the same topics give the same error
+                        raise error
                 missing = sorted(numbers - self.owned.keys())  # fenced while the others were recovered
             self.known = True
             return {
@@ -183,11 +184,11 @@ class OwnedPartitions:
             return
         del self.owned[number]
         states = await asyncio.to_thread(topic_offsets, self.settings)
-        async with self._changing:
+        async with self._assignment_lock:
             if not any(tp.partition == number for tp in self.app.consumer.assignment()):
                 return
             await self.refresh_tombstones()  # `evidence forget` may have fenced it
-            await self._own(number, states)
+            await self._resume_partition(number, states)
         await self.rewind(self.owned[number], *self.settings.topics)
 
     async def rewind(self, owned: OwnedPartition, *topics: str) -> None:
@@ -196,7 +197,7 @@ class OwnedPartitions:
         await self.app.consumer.rewind({TP(topic, partition.number): partition.next_offsets[topic] for topic in topics})
 
     async def report(self, owned: OwnedPartition, offsets: Mapping[str, int]) -> None:
-        """Commit offsets by topic to Kafka, for tools that show lag; those that count are in the lake."""
+        """Commit offsets to Kafka, for tools that show consumer lag. The authoritative offsets are in the lake."""
         number = owned.partition.number
         if self.owned.get(number) is not owned:
             return
@@ -210,12 +211,14 @@ class OwnedPartitions:
     async def check_offset(self, owned: OwnedPartition, topic: str, missing: int) -> None:
         """Raise OffsetsLost if the topic no longer has the partition's next offset, which a fetch found `missing`.
 
-        If it has, a replica lagged behind or a seek came later: fetch again.
+        If the topic does have the offset, a replica lagged behind or a seek came later, so fetch again.
         """
-        number, next_offset = owned.partition.number, owned.partition.next_offsets[topic]
+        number = owned.partition.number
+        next_offset = owned.partition.next_offsets[topic]
         if missing == next_offset:
             state = (await asyncio.to_thread(topic_offsets, self.settings))[topic]
-            first, end = state.first[number], state.end[number]
+            first = state.first[number]
+            end = state.end[number]
             if not first <= next_offset <= end:
                 raise lost_offsets(topic, number, next_offset, first, end)
         await self.rewind(owned, topic)
@@ -239,7 +242,7 @@ class OwnedPartitions:
         else:
             await asyncio.to_thread(self._tombstones.refresh)
 
-    async def _own(self, number: int, states: Mapping[str, TopicOffsets]) -> None:
+    async def _resume_partition(self, number: int, states: Mapping[str, TopicOffsets]) -> None:
         """Continue the partition from its newest manifest, unless it already does."""
         manifest = await asyncio.to_thread(
             take_over, self.storage, number, version=VERSION, clock=self.clock.now, new_id=self.new_id
@@ -283,7 +286,7 @@ class OwnedPartitions:
             closed_at=mono,
             chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
         )
-        self.owned[number].partition.relay_limit.follow(self._relayed)
+        self.owned[number].partition.relay_limit.follow(self._relay_progress)
         log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
 
     def _any_manifest(self) -> Manifest | None:

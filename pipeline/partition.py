@@ -61,15 +61,15 @@ class PartitionOptions:
 
 
 @dataclass(slots=True)
-class _Undecoded:
+class _PendingRecords:
     """Successive records of a topic that wait to be decoded."""
 
     since: int
-    """Monotonic µs at which the first one came."""
+    """When the first record arrived, in monotonic µs."""
     records: list[Record] = field(default_factory=list)
     size: int = 0
     now: int = 0
-    """Wall-clock µs at which the last one came."""
+    """When the last record arrived, in wall-clock µs."""
 
 
 class Partition:
@@ -108,7 +108,7 @@ class Partition:
         self.relay_limit = RelayLimit(self.number, options.out_of_orderness)
         self._saved_watermark = manifest.watermark
         self._unread: dict[str, int] = {}  # offsets by topic, according to its last fetch
-        self._undecoded: dict[str, _Undecoded] = {}  # by topic, the oldest first
+        self._undecoded: dict[str, _PendingRecords] = {}  # by topic, the oldest first
         self.unsaved = Unsaved()
         """What was read since the last freeze; its `rows` and `size` include records that wait to be decoded."""
 
@@ -150,7 +150,7 @@ class Partition:
         return self.relay_limit.apply(self._watermark.advance(mono), self._saved_watermark, self.next_offsets)
 
     def freeze(self, mono: int) -> Unsaved:
-        """Return the state and all that was read since the last freeze, and start anew."""
+        """Return the buffer with the current offsets and watermark, and start an empty buffer."""
         self.decode()
         frozen = self.unsaved
         frozen.next_offsets = dict(self.next_offsets)
@@ -160,7 +160,7 @@ class Partition:
         return frozen
 
     def end(self, ends: dict[str, int], mono: int) -> None:
-        """Treat each topic as at its end that was read up to its offset in `ends`, and no further."""
+        """Mark a topic as at its end if it was read exactly to its offset in `ends`."""
         for topic, end in ends.items():
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
@@ -185,13 +185,13 @@ class Partition:
             self.unsaved.undelivered.setdefault(topic, []).extend(holes)
 
     def _collect(self, topic: str, fetched: FetchPart, now: int, mono: int) -> None:
-        """Add records to those that wait, and decode them all if they are enough."""
+        """Add records to the topic's pending records, and decode them once there are enough."""
         self._watermark.observe(topic, None)  # the topic is not at its end, even if no record is valid
         size = fetched.size + _RECORD_BYTES * len(fetched.records)
         self.unsaved.rows += len(fetched.records)
         self.unsaved.size += size
 
-        undecoded = self._undecoded.setdefault(topic, _Undecoded(mono))
+        undecoded = self._undecoded.setdefault(topic, _PendingRecords(mono))
         undecoded.records += fetched.records
         undecoded.size += size
         undecoded.now = now
@@ -205,7 +205,7 @@ class Partition:
         self._read(topic, undecoded.records, undecoded.now)
 
     def _read(self, topic: str, records: Sequence[Record], now: int) -> None:
-        """Decode records, send away those that do not belong here, and buffer the rest."""
+        """Decode records, buffer the valid events, and refuse or reroute the other records."""
         kind = self._kinds[topic]
         records = self._drop_mirrored(topic, records)
 

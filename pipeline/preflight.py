@@ -43,7 +43,7 @@ def start_problems(
 def known_start_problems(
     settings: Settings, storage: Storage, topics: Mapping[str, TopicOffsets], contracts: Iterable[Contract]
 ) -> list[EvidenceError]:
-    """Return the same without checks that got no answer: a command may have fewer permissions than the workers."""
+    """Return the `start_problems`, except unanswered checks: a command may have fewer permissions than workers."""
     problems = start_problems(settings, storage, topics, contracts)
     return [problem for problem in problems if type(problem) is not KafkaUnavailable]
 
@@ -54,10 +54,14 @@ def truncated_partitions(
     """Return the lake's next offset by topic and partition, where the topic now ends before it."""
     suspects = {}
     for manifest in manifests:
-        for read in manifest.topics.values():
-            topic = topics.get(read.name)
-            if topic and read.is_topic(topic.topic_id) and read.next_offset > topic.end.get(manifest.partition, 2**63):
-                suspects[read.name, manifest.partition] = read.next_offset
+        for saved in manifest.topics.values():
+            topic = topics.get(saved.name)
+            if (
+                topic
+                and saved.is_topic(topic.topic_id)
+                and saved.next_offset > topic.end.get(manifest.partition, 2**63)
+            ):
+                suspects[saved.name, manifest.partition] = saved.next_offset
     # Only a fetch is proof: workers may have read on since the ends were listed.
     return {place: suspects[place] for place in sorted(out_of_range(settings, suspects))}
 
@@ -71,10 +75,10 @@ def _check_kinds(settings: Settings, manifests: Sequence[Manifest]) -> None:
     """Raise TopicsUnfit if the settings name the lake's topics for other kinds of event."""
     kinds = dict(zip(settings.topics, KINDS, strict=True))
     for manifest in manifests:
-        for kind, read in manifest.topics.items():
-            if kinds.get(read.name, kind) != kind:
+        for kind, saved in manifest.topics.items():
+            if kinds.get(saved.name, kind) != kind:
                 raise TopicsUnfit(
-                    f"the lake has read {kind}s from topic {read.name}, not {kinds[read.name]}s; "
+                    f"the lake has read {kind}s from topic {saved.name}, not {kinds[saved.name]}s; "
                     "correct EVIDENCE_*_TOPIC, or continue this lake with: evidence topics adopt"
                 )
 

@@ -1,4 +1,7 @@
-"""Counts the relay's dead letters into the lake: relays have no lake, and readouts have no Kafka."""
+"""Records counts of the relay's dead letters in the lake.
+
+A worker does this, because relays do not use the lake and readouts do not use Kafka.
+"""
 
 import logging
 from collections.abc import Iterator, Mapping
@@ -20,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class RelayAccount:
-    """Uses the lake only when the dead letters have changed."""
+    """Keeps the counts up to date. Accesses the lake only when the dead letters have changed."""
 
     def __init__(self, settings: Settings, storage: Storage) -> None:
         self._settings = settings
@@ -43,7 +46,8 @@ class RelayAccount:
     def _update(self, sources: set[str]) -> None:
         retried, ends = waiting_offsets(self._settings)
         # A retry clears its letters one call later, when checkpoints have its events.
-        earlier, self._retried = self._retried, retried
+        earlier = self._retried
+        self._retried = retried
         if earlier is not None and earlier != retried:
             return
         if (
@@ -53,11 +57,11 @@ class RelayAccount:
         ):
             return
 
-        known = read_relay_losses(self._storage) or RelayLosses()
-        if known.retried != retried or any(ends.get(n, 0) < end for n, end in known.ends.items()):
-            known = RelayLosses((), retried, retried, known.sources)
-        letters = chain(known.letters, read_letters(self._settings, known.ends, ends))
-        losses = RelayLosses(merge_letters(letters, _group_of), retried, ends, known.sources | sources)
+        stored = read_relay_losses(self._storage) or RelayLosses()
+        if stored.retried != retried or any(ends.get(n, 0) < end for n, end in stored.ends.items()):
+            stored = RelayLosses((), retried, retried, stored.sources)
+        letters = chain(stored.letters, read_letters(self._settings, stored.ends, ends))
+        losses = RelayLosses(merge_letters(letters, _group_of), retried, ends, stored.sources | sources)
         write_relay_losses(self._storage, losses)
         self._losses = losses
 

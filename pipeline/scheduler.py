@@ -34,7 +34,7 @@ from sinks.storage import is_bucket
 log = logging.getLogger(__name__)
 
 RETRY_S: Final = 5.0
-"""Between attempts to write to a storage that failed."""
+"""The pause before retrying a failed write to the lake."""
 
 PARALLEL_CHECKPOINTS: Final = 8
 """How many checkpoints run at a time if the lake is in a bucket."""
@@ -78,7 +78,7 @@ class Scheduler:
     def start_due(self) -> None:
         """Start each checkpoint and compaction that is due; call it a few times a second.
 
-        Raises the error of one that has failed since the last call.
+        Raises the error of any task that has failed since the last call.
         """
         for task in [task for task in self._tasks if task.done()]:
             self._tasks.remove(task)
@@ -185,20 +185,20 @@ class Scheduler:
 
     async def _checkpoint(self, owned: OwnedPartition, closes: Closes) -> None:
         """Freeze what a partition has read, write it to the lake, and report it."""
-        began = self.clock.mono()
-        unsaved = owned.partition.freeze(began)
+        started_at = self.clock.mono()
+        unsaved = owned.partition.freeze(started_at)
         owned.unsaved = unsaved
 
         previous = owned.base
         owned.base = await self._write_checkpoint(owned, unsaved, closes)
-        took = self.clock.mono() - began
+        duration = self.clock.mono() - started_at
 
         if closes == "due" and unsaved.watermark is not None:
-            owned.closed_at = began + took
-            owned.close_took = took
+            owned.closed_at = started_at + duration
+            owned.close_took = duration
 
-        self.metrics.committed(previous, owned.base, unsaved, took / 1_000_000)
-        _log_commit(owned.base, _describe_checkpoint(unsaved, closes), took)
+        self.metrics.committed(previous, owned.base, unsaved, duration / 1_000_000)
+        _log_commit(owned.base, _describe_checkpoint(unsaved, closes), duration)
         await self.partitions.report(owned, unsaved.next_offsets)
 
     async def _write_checkpoint(self, owned: OwnedPartition, unsaved: Unsaved, closes: Closes) -> Manifest:
@@ -228,17 +228,17 @@ class Scheduler:
 
     async def _do_chores(self, owned: OwnedPartition) -> None:
         """Delete old days or merge small files: one partition at a time, and in at most a tenth of the time."""
-        began = self.clock.mono()
-        owned.chores_at = began + (self.settings.compact_interval or _CHORE_INTERVAL)
+        started_at = self.clock.mono()
+        owned.chores_at = started_at + (self.settings.compact_interval or _CHORE_INTERVAL)
         try:
-            # In this order: what is too old need not be merged.
+            # Retention comes first, because expired files need no compaction.
             has_expired = await self._try_chore(owned, "retention", self.expire)
             if has_expired or await self._try_chore(owned, "compaction", self.compact):
                 owned.chores_at = 0  # there may be more
         finally:
-            took = self.clock.mono() - began
+            duration = self.clock.mono() - started_at
             self._busy_with_chores = False
-            self._chores_at = began + (1 + PAUSE_FACTOR) * took
+            self._chores_at = started_at + (1 + PAUSE_FACTOR) * duration
 
     async def _try_chore(self, owned: OwnedPartition, step: Maintenance, chore: Chore | None) -> bool:
         """Run one round of a chore that may fail; return whether it committed anything."""
@@ -254,7 +254,7 @@ class Scheduler:
         """Run one round of a chore; return whether it committed anything."""
         if chore is None:
             return False
-        began = self.clock.mono()
+        started_at = self.clock.mono()
         manifest = await asyncio.get_running_loop().run_in_executor(self._cpu_thread, chore, owned.base)
         if manifest is None:
             return False
@@ -265,7 +265,7 @@ class Scheduler:
             summary = f"{len(manifest.replaced)} files became {new_files}"
         else:
             summary = f"rows that were too old are deleted, with {len(manifest.replaced)} files"
-        _log_commit(manifest, summary, self.clock.mono() - began)
+        _log_commit(manifest, summary, self.clock.mono() - started_at)
         return True
 
 
@@ -278,5 +278,5 @@ def _describe_checkpoint(unsaved: Unsaved, closes: Closes) -> str:
     return read
 
 
-def _log_commit(manifest: Manifest, summary: str, took: int) -> None:
-    log.info("partition %d: checkpoint %d, %s, %.1f s", manifest.partition, manifest.seq, summary, took / 1_000_000)
+def _log_commit(manifest: Manifest, summary: str, duration: int) -> None:
+    log.info("partition %d: checkpoint %d, %s, %.1f s", manifest.partition, manifest.seq, summary, duration / 1_000_000)

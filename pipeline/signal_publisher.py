@@ -1,4 +1,4 @@
-"""Brings rollback signals to their topic, at least once, and raises those of severe issues.
+"""Publishes rollback signals to their topic, at least once, and raises the signals for severe issues.
 
 A signal, and later its end, is first created in the lake, then published, then marked as published. Any worker
 publishes it again if the mark is missing after a while: then its writer has died, or no broker accepted it.
@@ -33,15 +33,15 @@ LAKE_TIMEOUT: Final = 3_000_000
 """How long a severe issue waits to be recorded before it is published, in µs."""
 
 _CHECK_INTERVAL: Final = 20_000_000  # µs between two looks at the signals of other workers
-_RETRY: Final = 5_000_000
+_RETRY_INTERVAL: Final = 5_000_000
 _ACK_TIMEOUT_S: Final = 10.0
 _ANY_PARTITION: Final = -1
 
-_Message = tuple[str, int | None]
+_MessageKey = tuple[str, int | None]
 """The ID of a signal, and its end."""
 
 
-class _Issue(NamedTuple):
+class _PendingIssue(NamedTuple):
     signal: Signal
     noticed_at: int
     """Monotonic µs."""
@@ -59,21 +59,24 @@ class SignalPublisher:
         self._clock = clock
         self._on_change = on_change
         self._contracts: Sequence[Contract] = ()
-        self._lake = Lane()
-        self._kafka = Lane()
+        self._lake_job = Lane()
+        self._kafka_job = Lane()
         self._checked_at = 0
-        self._has_news = False
-        """Whether something was delivered or has ended since the last look at the lake."""
-        self._abandoned: set[_Message] = set()
-        """What was not published at the last check. Its worker normally publishes it before the next one."""
+        self._needs_sync = False
+        """Whether a signal was delivered or has ended since the last sync with the lake."""
+        self._abandoned: set[_MessageKey] = set()
+        """The messages that were unpublished at the last check.
+
+        Their own worker normally sends them before the next.
+        """
 
         self._lock = threading.RLock()  # for all that follows; never held during a request
         self._reported: dict[Scope, int] = {}
         """When a severe issue was last reported, in µs."""
-        self._unrecorded: dict[str, _Issue] = {}  # by ID, oldest first
+        self._unrecorded: dict[str, _PendingIssue] = {}  # by ID, oldest first
         self._ended: set[str] = set()  # by this worker
-        self._queue: dict[_Message, Signal] = {}
-        self._delivered: set[_Message] = set()
+        self._queue: dict[_MessageKey, Signal] = {}
+        self._delivered: set[_MessageKey] = set()
 
     def use(self, book: ContractBook) -> None:
         """Look for the severe issues of these flags from now on."""
@@ -82,14 +85,15 @@ class SignalPublisher:
     def notice(self, events: pa.RecordBatch, partition: int) -> bool:
         """Return whether events report a severe issue that may need a signal; if so, it is raised in the background.
 
-        The signal does not wait for their checkpoint, which may be behind those of other partitions, or a long close.
+        The signal does not wait for the events' checkpoint, which may be queued behind other checkpoints or a long
+        close.
         """
         is_urgent = False
         for signal in severe_issues(self._contracts, [events], partition):
             with self._lock:
                 if signal.time - self._reported.get(signal.scope, 0) > MINUTE:  # a restart takes longer to recognise
                     self._reported[signal.scope] = signal.time
-                    self._unrecorded[signal.id] = _Issue(signal, self._clock.mono())
+                    self._unrecorded[signal.id] = _PendingIssue(signal, self._clock.mono())
                     is_urgent = True
         return is_urgent
 
@@ -110,29 +114,29 @@ class SignalPublisher:
                 log.info("rollback signal %s of %s, %s has ended", signal.id, signal.flag_key, signal.rule)
                 with self._lock:
                     self._ended.add(signal.id)  # the lake tells whether its beginning must be published first
-                self._has_news = True
+                self._needs_sync = True
             elif self._enqueue(signal):
                 log.warning("rollback signal %s of %s, %s: %s", signal.id, signal.flag_key, signal.rule, signal.summary)
 
     def start_due(self) -> None:
-        """Record and send what waits, in threads; call it a few times a second."""
+        """Record and send pending signals, in threads. Call it a few times per second."""
         mono = self._clock.mono()
         is_check_due = mono - self._checked_at >= _CHECK_INTERVAL
-        if self._unrecorded or self._has_news or is_check_due:
-            self._lake.start(partial(self._use_lake, is_check=is_check_due), mono)
+        if self._unrecorded or self._needs_sync or is_check_due:
+            self._lake_job.start(partial(self._sync_with_lake, is_check=is_check_due), mono)
         self._publish_overdue(mono - LAKE_TIMEOUT)
         if self._queue:
-            self._kafka.start(self._send, mono)
+            self._kafka_job.start(self._send, mono)
 
     async def finish(self) -> None:
-        """Record and send what waits, for the last time."""
-        await self._lake.finish()
-        await self._kafka.finish()
-        await asyncio.to_thread(self._use_lake, is_check=True)
+        """Record and send pending signals for the last time."""
+        await self._lake_job.finish()
+        await self._kafka_job.finish()
+        await asyncio.to_thread(self._sync_with_lake, is_check=True)
         self._publish_overdue(self._clock.mono())
         if self._queue:
             await asyncio.to_thread(self._send)
-            await asyncio.to_thread(self._use_lake, is_check=False)
+            await asyncio.to_thread(self._sync_with_lake, is_check=False)
 
     def _publish_overdue(self, noticed_by: int) -> None:
         """Publish the first unrecorded issue of each harm that has no signal, as far as this worker knows."""
@@ -143,8 +147,8 @@ class SignalPublisher:
                     first.setdefault(signal.scope, signal)
             self.publish(signal for signal in first.values() if not self._is_published(signal))
 
-    def _use_lake(self, *, is_check: bool) -> None:
-        self._has_news = False
+    def _sync_with_lake(self, *, is_check: bool) -> None:
+        self._needs_sync = False
         try:
             if self._unrecorded:
                 self._record_issues()
@@ -152,8 +156,8 @@ class SignalPublisher:
         except Exception as error:
             is_unforeseen = not isinstance(error, EvidenceError | FileNotFoundError)
             log.warning("cannot record rollback signals; retrying in 5 s: %s", error, exc_info=is_unforeseen)
-            self._has_news = True
-            self._lake.due_at = self._clock.mono() + _RETRY
+            self._needs_sync = True
+            self._lake_job.due_at = self._clock.mono() + _RETRY_INTERVAL
 
     def _record_issues(self) -> None:
         self.store.all()  # another worker may have ended the last signal
@@ -171,8 +175,11 @@ class SignalPublisher:
                     self._enqueue(withdrawn)
 
     def _reconcile(self, *, is_check: bool) -> None:
-        """Mark what was delivered. Queue what this worker has ended, and at a check what others have abandoned."""
-        unsent = {_message(signal): signal for signal in self.store.unsent()}
+        """Mark delivered signals as sent, and queue the signals that this worker has ended.
+
+        At a periodic check, also queue the signals that other workers have abandoned.
+        """
+        unsent = {_message_key(signal): signal for signal in self.store.unsent()}
         for message, signal in unsent.items():
             if message in self._delivered:
                 self.store.mark_sent(signal)
@@ -187,38 +194,41 @@ class SignalPublisher:
 
     def _is_published(self, signal: Signal) -> bool:
         with self._lock:
-            return _message(signal) in self._queue or _message(signal) in self._delivered
+            return _message_key(signal) in self._queue or _message_key(signal) in self._delivered
 
     def _enqueue(self, signal: Signal) -> bool:
         """Queue a signal unless this worker has done so before; return whether it is new."""
         with self._lock:
             if self._is_published(signal):
                 return False
-            self._queue[_message(signal)] = signal
+            self._queue[_message_key(signal)] = signal
             return True
 
     def _send(self) -> None:
         with self._lock:
             signals = [*self._queue.values()]
-        now, topic = self._clock.now() // 1_000, self._settings.signals_topic
+        now = self._clock.now() // 1_000
+        topic = self._settings.signals_topic
         records = [
-            OutgoingRecord(topic, _ANY_PARTITION, each.flag_key.encode(), each.to_bytes(), (), now) for each in signals
+            OutgoingRecord(topic, _ANY_PARTITION, signal.flag_key.encode(), signal.to_bytes(), (), now)
+            for signal in signals
         ]
         try:
             accepted, problem = deliver(self._settings.librdkafka(), records, _ACK_TIMEOUT_S)
         except Exception as error:  # noqa: BLE001 - signals never stop the pipeline
-            accepted, problem = [], str(error)
+            accepted = []
+            problem = str(error)
 
         with self._lock:
             for signal, record in zip(signals, records, strict=True):
                 if record in accepted:
-                    del self._queue[_message(signal)]
-                    self._delivered.add(_message(signal))
-                    self._has_news = True
+                    del self._queue[_message_key(signal)]
+                    self._delivered.add(_message_key(signal))
+                    self._needs_sync = True
         if problem:
             log.error("rollback signals are sent again later: %s: %s; run: evidence topics check", topic, problem)
-            self._kafka.due_at = self._clock.mono() + _RETRY
+            self._kafka_job.due_at = self._clock.mono() + _RETRY_INTERVAL
 
 
-def _message(signal: Signal) -> _Message:
+def _message_key(signal: Signal) -> _MessageKey:
     return signal.id, signal.ended

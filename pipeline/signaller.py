@@ -26,12 +26,12 @@ from sinks.storage import Storage
 log = logging.getLogger(__name__)
 
 INTERVAL: Final = STEP
-"""Between looks at the rules, in µs."""
+"""The time between evaluations of the rules, in µs."""
 
-_LONGEST_INTERVAL: Final = MINUTE
+_MAX_INTERVAL: Final = MINUTE
 """Window rules are evaluated at least this often, whatever they cost."""
 
-_WINDOW_SHARE: Final = 0.015
+_WINDOW_CPU_SHARE: Final = 0.015
 """The share of a core that window rules aim at, by pausing after each turn."""
 
 
@@ -64,46 +64,47 @@ class Signaller:
         self._comparisons = ComparisonEvaluator(storage, self._store, settings.lake)
         self._contracts: Sequence[Contract] = ()
         self._is_needed = False
-        """Whether there are rules to judge, or signals that may have ended."""
+        """Whether there are rules to evaluate, or signals that may have ended."""
         self._window_rules = Lane()
         self._comparison_rules = Lane()
-        self._has_judged = False
-        """Until then, judging reads the events of hours, which it does once."""
-        self._judging_since: dict[str, int] = {}
+        self._has_evaluated = False
+        """The first evaluation reads hours of events, so its cost must not set the pause."""
+        self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
         self._recorded_at = 0
 
     def use(self, book: ContractBook) -> None:
-        """Judge the rules of these flags from now on."""
+        """Evaluate the rules of these flags from now on."""
         self._contracts = [contract for contract in book if contract.rollback_rules]
         self._is_needed = True
 
     def start_due(self, *, judges: bool) -> None:
-        """Judge what is due, in threads; `judges` is whether this worker judges the rules."""
+        """Start the evaluations that are due, in threads, if this worker is responsible for the rules."""
         mono = self._clock.mono()
         if not judges:
-            self._judging_since.clear()
+            self._responsible_since.clear()
         elif self._is_needed:
             for contract in self._contracts:
-                self._judging_since.setdefault(contract.flag_key, self._clock.now())
-            self._window_rules.start(self._judge_windows, mono)
+                self._responsible_since.setdefault(contract.flag_key, self._clock.now())
+            self._window_rules.start(self._evaluate_windows, mono)
             if self._evaluator.read_through is not None:
-                self._comparison_rules.start(self._judge_comparisons, mono)
+                self._comparison_rules.start(self._evaluate_comparisons, mono)
 
     async def finish(self, *, judges: bool) -> None:
-        """Wait for running work, then judge for the last time."""
-        for lane in (self._window_rules, self._comparison_rules):
-            await lane.finish()
+        """Wait for running work, then evaluate the rules for the last time."""
+        for job in (self._window_rules, self._comparison_rules):
+            await job.finish()
         if judges and self._is_needed:
-            await asyncio.to_thread(self._judge_all)
+            await asyncio.to_thread(self._evaluate_all)
 
     def lags(self) -> dict[tuple[str, Rules], int]:
         """Return how far the rules that this worker judges are behind the clock, by flag and kind, in µs."""
         now = self._clock.now()
         return {
-            (each.flag, each.rules): now - (each.evaluated_through or self._judging_since[each.flag])
-            for each in self._progress()
-            if each.flag in self._judging_since
+            (progress.flag, progress.rules): now
+            - (progress.evaluated_through or self._responsible_since[progress.flag])
+            for progress in self._progress()
+            if progress.flag in self._responsible_since
         }
 
     def _progress(self) -> list[RuleProgress]:
@@ -121,34 +122,36 @@ class Signaller:
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)  # it names the record
             write_progress(self._storage, self._progress(), self._recorded_at)
 
-    def _judge_windows(self) -> None:
-        began = self._clock.mono()
-        spent = time.thread_time_ns()
-        self._tried(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts)))
+    def _evaluate_windows(self) -> None:
+        started_at = self._clock.mono()
+        cpu_at_start = time.thread_time_ns()
+        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts)))
         has_open_signals = any(signal.ended is None for signal in self._store.known())
         self._is_needed = has_open_signals or bool(self._contracts)
         if self._clock.now() - self._recorded_at >= MINUTE or not self._contracts:
-            self._tried(self._record_progress)
+            self._run_and_log_errors(self._record_progress)
 
-        pause = _pause_since(spent, _WINDOW_SHARE) if self._has_judged else 0
-        self._window_rules.due_at = began + min(max(INTERVAL, pause), _LONGEST_INTERVAL)
-        self._has_judged = True
+        pause = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if self._has_evaluated else 0
+        self._window_rules.due_at = started_at + min(max(INTERVAL, pause), _MAX_INTERVAL)
+        self._has_evaluated = True
 
-    def _judge_comparisons(self) -> None:
+    def _evaluate_comparisons(self) -> None:
         """Compare with control, unless the worker is reading a backlog that is too old to act on."""
         until = self._evaluator.read_through
         if until is not None and until > self._clock.now() - DAY:
-            self._tried(lambda: self._publisher.publish(self._comparisons.evaluate(self._contracts, until)))
-        self._comparison_rules.due_at = self._clock.mono() + _LONGEST_INTERVAL
+            self._run_and_log_errors(
+                lambda: self._publisher.publish(self._comparisons.evaluate(self._contracts, until))
+            )
+        self._comparison_rules.due_at = self._clock.mono() + _MAX_INTERVAL
 
-    def _judge_all(self) -> None:
-        """Judge everything that is due, without pauses."""
-        self._judge_windows()
-        self._judge_comparisons()
-        self._tried(self._record_progress)
+    def _evaluate_all(self) -> None:
+        """Evaluate all rules that are due, without pauses."""
+        self._evaluate_windows()
+        self._evaluate_comparisons()
+        self._run_and_log_errors(self._record_progress)
 
     @staticmethod
-    def _tried(work: Callable[[], None]) -> None:
+    def _run_and_log_errors(work: Callable[[], None]) -> None:
         """Log errors, and leave the work to a later turn: rules never stop the pipeline."""
         try:
             work()

@@ -74,8 +74,8 @@ class Suppression:
         pairs = Coded.of(names).paired(Coded.of(values))
         attributes = Coded(pairs.codes, [attribute_id(name, value) for name, value in pairs.values])
 
-        for identifiers, at in ((units, rows), (attributes, rows[owners])):
+        for identifiers, event_rows in ((units, rows), (attributes, rows[owners])):
             cutoffs = np.array([*map(self.cutoff, identifiers.values)], np.int64).reshape(-1, 2)[identifiers.codes]
-            is_covered = (event_times[at] <= cutoffs[:, 0]) | (record_times[at] <= cutoffs[:, 1])
-            is_forgotten[at[is_covered]] = True
+            is_covered = (event_times[event_rows] <= cutoffs[:, 0]) | (record_times[event_rows] <= cutoffs[:, 1])
+            is_forgotten[event_rows[is_covered]] = True
         return is_forgotten

@@ -17,7 +17,7 @@ PAUSE_FACTOR: Final = 10
 """A close, or compaction, waits ten times as long as the last one took, so that they take at most 10 % of the time."""
 
 CHECKPOINT_BYTES: Final = 24 * 2**20
-"""Events of a partition in one checkpoint: more saves no CPU time, and each new page of memory costs 3 µs."""
+"""The maximum bytes per checkpoint. Larger checkpoints save no CPU time, and each new page of memory costs 3 µs."""
 
 _BUFFERS: Final = 2  # of each partition: one being filled, and one in the running checkpoint
 
@@ -32,12 +32,14 @@ class BufferLimits:
 
     def reached(self, partitions: Collection["OwnedPartition"]) -> bool:
         """Return whether reading must wait for a checkpoint."""
-        held = [each.held for each in partitions]
-        most = min(self.size, _BUFFERS * max(len(partitions), 1) * CHECKPOINT_BYTES)
-        return sum(rows for rows, _ in held) >= self.rows or sum(size for _, size in held) >= most
+        buffers = [partition.held for partition in partitions]
+        total_rows = sum(rows for rows, _ in buffers)
+        total_bytes = sum(size for _, size in buffers)
+        max_bytes = min(self.size, _BUFFERS * max(len(partitions), 1) * CHECKPOINT_BYTES)
+        return total_rows >= self.rows or total_bytes >= max_bytes
 
     def buffer_is_full(self, rows: int, size: int, partitions: int) -> bool:
-        """Return whether the buffer of one of so many partitions has its share, so that a checkpoint is due."""
+        """Return whether one partition's buffer has reached its share of the limits, so that a checkpoint is due."""
         buffers = _BUFFERS * partitions
         return rows * buffers >= self.rows or size >= min(self.size // buffers, CHECKPOINT_BYTES)
 

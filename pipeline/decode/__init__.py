@@ -1,1 +1,1 @@
-"""Step 2, decode: bytes to checked columns, or a refusal."""
+"""Step 2, decode: turns records into columns of valid events, or refuses them. Start at `decoder.py`."""

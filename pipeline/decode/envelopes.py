@@ -50,7 +50,7 @@ class Broken(Exception):
 
 
 def broken(reason: Reason, path: Sequence[str | int], text: str, kind: str = "") -> Broken:
-    """Return the error for what is wrong with one field; `kind` is that of the problem, by default the reason."""
+    """Return the error for one invalid field. `kind` is the problem's type, and defaults to the reason."""
     return Broken(reason, problem(kind or reason, path, text))
 
 
@@ -64,7 +64,7 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
     payload = unframed(text)
     if payload is None:
         bare = None if len(text) == len(value) else Opened(text)
-        return _cloudevent(text, headers) or _insight(kind, text, book) or bare
+        return _open_cloudevent(text, headers) or _open_insight(kind, text, book) or bare
     if not payload.lstrip().startswith(b"{"):
         raise broken(
             "bad_framing",
@@ -72,7 +72,7 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
             "Input should be a JSON object after the schema ID; publish with a JSON serializer, not Avro or Protobuf",
             "schema_registry",
         )
-    return _cloudevent(payload, headers) or Opened(payload)
+    return _open_cloudevent(payload, headers) or Opened(payload)
 
 
 # CloudEvents
@@ -80,14 +80,13 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
 SPEC_VERSION: Final = "specversion"
 """The attribute by which a structured CloudEvent is recognised without a header."""
 
-_MARK: Final = "ce_specversion"
+_VERSION_HEADER: Final = "ce_specversion"
 _CONTENT_TYPE: Final = "content-type"
-_MEDIA: Final = "application/cloudevents"
+_CLOUDEVENTS_MEDIA_TYPE: Final = "application/cloudevents"
 _ATTRIBUTES: Final = (SPEC_VERSION, "id", "source", "type")
-_TIME: Final = "ce_time"
-_HEADERS: Final = (*(f"ce_{name}" for name in _ATTRIBUTES), _TIME)
-_required: Final = attrgetter(*_ATTRIBUTES)
-_LONGEST_ID: Final = 256  # characters of an event ID
+_HEADERS: Final = tuple(f"ce_{name}" for name in (*_ATTRIBUTES, "time"))
+_get_required_attributes: Final = attrgetter(*_ATTRIBUTES)
+_MAX_ID_LENGTH: Final = 256  # characters of an event ID
 
 
 class _Envelope(msgspec.Struct, gc=False):
@@ -102,56 +101,56 @@ class _Envelope(msgspec.Struct, gc=False):
     data_base64: Any = None
 
 
-_READ: Final = msgspec.json.Decoder(_Envelope).decode
-_WRITE: Final = msgspec.json.Encoder().encode
+_decode_envelope: Final = msgspec.json.Decoder(_Envelope).decode
+_encode_json: Final = msgspec.json.Encoder().encode
 
 
 def in_headers(headers: Headers) -> bool:
     """Return whether headers say that the record is a CloudEvent, whatever its value looks like."""
     content_type: bytes | None = None
     for name, value in headers:  # a loop: records with other headers, such as a trace, come here too
-        if name == _MARK:
+        if name == _VERSION_HEADER:
             return True
         if name == _CONTENT_TYPE:
             content_type = value
-    return content_type is not None and _media_type(content_type).startswith(_MEDIA)
+    return content_type is not None and _media_type(content_type).startswith(_CLOUDEVENTS_MEDIA_TYPE)
 
 
-def _cloudevent(text: bytes, headers: Headers) -> Opened | None:
-    """Return the event in a CloudEvent; None if the record is none. Raises Broken."""
+def _open_cloudevent(text: bytes, headers: Headers) -> Opened | None:
+    """Return the event in a CloudEvent, or None if the record is not a CloudEvent. Raises Broken."""
     by_name = dict(headers)
     content_type = by_name.get(_CONTENT_TYPE)
     media = _media_type(content_type) if content_type else ""
-    if media.startswith(_MEDIA):
-        if media != f"{_MEDIA}+json":
-            remedy = f"Input should be one event as {_MEDIA}+json; publish a record for each event"
+    if media.startswith(_CLOUDEVENTS_MEDIA_TYPE):
+        if media != f"{_CLOUDEVENTS_MEDIA_TYPE}+json":
+            remedy = f"Input should be one event as {_CLOUDEVENTS_MEDIA_TYPE}+json; publish a record for each event"
             raise broken("bad_framing", (_CONTENT_TYPE,), remedy, "cloudevents")
-        envelope = _envelope(text)
+        envelope = _parse_envelope(text)
         if envelope is None:
             raise broken(
                 "bad_framing", ("value",), "Input should be a JSON object, the envelope of one event", "cloudevents"
             )
-    elif _MARK in by_name:
-        return _opened(_in_binary_mode(by_name), text)
+    elif _VERSION_HEADER in by_name:
+        return _unwrap(_envelope_from_headers(by_name), text)
     else:
-        envelope = _envelope(text) if b'"specversion"' in text else None
+        envelope = _parse_envelope(text) if b'"specversion"' in text else None
         if envelope is None:
             return None
         if not type(envelope.specversion) is type(envelope.id) is type(envelope.source) is type(envelope.type) is str:
             return None
-    return _opened(envelope)
+    return _unwrap(envelope)
 
 
-def _envelope(text: bytes) -> _Envelope | None:
+def _parse_envelope(text: bytes) -> _Envelope | None:
     """Return the JSON object; None if the text is something else."""
     try:
         text.decode()  # msgspec does not check the texts that it skips
-        return _READ(text)
+        return _decode_envelope(text)
     except (ValueError, RecursionError):
         return None
 
 
-def _data(envelope: _Envelope) -> bytes:
+def _extract_data(envelope: _Envelope) -> bytes:
     data = bytes(envelope.data)
     encoded = envelope.data_base64
     if (data in (b"", b"null")) == (encoded is None):
@@ -166,23 +165,27 @@ def _data(envelope: _Envelope) -> bytes:
         raise broken("bad_framing", ("data_base64",), "Input should be the event in base64", "cloudevents") from None
 
 
-def _opened(envelope: _Envelope, text: bytes | None = None) -> Opened:
+def _unwrap(envelope: _Envelope, text: bytes | None = None) -> Opened:
     """Return the event of an envelope, which is `text` in binary mode. Raises Broken."""
-    source, number, time = envelope.source, envelope.id, envelope.time
-    is_complete = type(source) is type(number) is type(envelope.type) is str and source and number and envelope.type
+    source = envelope.source
+    cloudevent_id = envelope.id
+    time = envelope.time
+    is_complete = (
+        type(source) is type(cloudevent_id) is type(envelope.type) is str and source and cloudevent_id and envelope.type
+    )
     if not is_complete or envelope.specversion != "1.0" or not (time is None or type(time) is str):
-        raise _broken_attribute(envelope)
-    return Opened(_data(envelope) if text is None else text, _event_id(source, number), time)
+        raise _attribute_error(envelope)
+    return Opened(_extract_data(envelope) if text is None else text, _event_id(source, cloudevent_id), time)
 
 
-def _event_id(source: str, number: str) -> str:
-    """Return source and ID, which together identify an event; long ones are replaced by their SHA-256."""
-    event_id = _WRITE((source, number)).decode()
-    return event_id if len(event_id) <= _LONGEST_ID else f"sha256:{hashlib.sha256(event_id.encode()).hexdigest()}"
+def _event_id(source: str, cloudevent_id: str) -> str:
+    """Return an event ID made of the CloudEvent's source and ID, or their SHA-256 if they are too long."""
+    event_id = _encode_json((source, cloudevent_id)).decode()
+    return event_id if len(event_id) <= _MAX_ID_LENGTH else f"sha256:{hashlib.sha256(event_id.encode()).hexdigest()}"
 
 
-def _broken_attribute(envelope: _Envelope) -> Broken:
-    for name, value in zip(_ATTRIBUTES, _required(envelope), strict=True):
+def _attribute_error(envelope: _Envelope) -> Broken:
+    for name, value in zip(_ATTRIBUTES, _get_required_attributes(envelope), strict=True):
         if not value or not isinstance(value, str):
             return broken("bad_framing", (name,), "Input should be a text that is not empty", "cloudevents")
     if envelope.specversion != "1.0":
@@ -190,8 +193,8 @@ def _broken_attribute(envelope: _Envelope) -> Broken:
     return broken("bad_framing", ("time",), "Input should be an RFC 3339 time", "cloudevents")
 
 
-def _in_binary_mode(headers: Mapping[str, bytes | None]) -> _Envelope:
-    """Return the attributes in headers; one that is not UTF-8 is empty."""
+def _envelope_from_headers(headers: Mapping[str, bytes | None]) -> _Envelope:
+    """Read the attributes of a CloudEvent in binary mode. A header that is not UTF-8 counts as empty."""
     attributes: list[Any] = []
     for value in map(headers.get, _HEADERS):
         try:
@@ -209,22 +212,22 @@ def _media_type(content_type: bytes) -> str:
 
 # FeatBit
 
-_FIELDS: Final = frozenset({"user", "variations", "metrics"})
-_PLACES: Final[Mapping[Kind, str]] = {"exposure": "variations", "outcome": "metrics"}
+_INSIGHT_FIELDS: Final = frozenset({"user", "variations", "metrics"})
+_LIST_BY_KIND: Final[Mapping[Kind, str]] = {"exposure": "variations", "outcome": "metrics"}
 _ROUTE: Final = (*DIMENSIONS.values(),)
 _ASSIGNMENT: Final = ("flagKey", "experimentKey", "variation")
-_RUN: Final = ("assignmentUnit", *_ROUTE, "fallbackUsed", "failed", "cancelled", "reason")
+_EXPOSURE_PROPERTIES: Final = ("assignmentUnit", *_ROUTE, "fallbackUsed", "failed", "cancelled", "reason")
 _BY_USER: Final = {"assignmentUnit": "user"}  # unless a property says otherwise
-_LONGEST_NAME: Final = 200  # characters of a value that is no variation, in the message that says so
+_MAX_NAME_LENGTH: Final = 200  # characters of a value that is no variation, in the message that says so
 
-FIELD_PROPERTIES: Final = (*_RUN, *_ASSIGNMENT)
+FIELD_PROPERTIES: Final = (*_EXPOSURE_PROPERTIES, *_ASSIGNMENT)
 """The custom properties that stand for fields of the contract. All others are attributes."""
 
 INSIGHT_MARK: Final = b'"keyId"'
 """Every insight contains it."""
 
 
-def _insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
+def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
     """Return the event in an insight, or in an array of one insight; None if the value is neither. Raises Broken.
 
     The contracts name the variations.
@@ -238,92 +241,94 @@ def _insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
     insights = body if isinstance(body, list) else [body]
     if not insights or not _is_insight(insights[0]):
         return None
-    found = [
-        (name, insight["user"], each)
+    entries = [
+        (name, insight["user"], entry)
         for insight in filter(_is_insight, insights)
         for name in ("variations", "metrics")
-        for each in _listed(insight.get(name))
+        for entry in _as_list(insight.get(name))
     ]
-    if len(found) != 1 or len(insights) != 1:
-        text = f"Input should hold one evaluation or one metric, it holds {len(found)}; publish a record for each"
+    if len(entries) != 1 or len(insights) != 1:
+        text = f"Input should hold one evaluation or one metric, it holds {len(entries)}; publish a record for each"
         raise broken("bad_framing", (), text, "featbit")
-    ((name, user, each),) = found
-    if not isinstance(each, dict):
+    ((name, user, entry),) = entries
+    if not isinstance(entry, dict):
         raise broken("bad_framing", (name, 0), "Input should be an object", "featbit")
-    if _PLACES.get(kind) != name:
+    if _LIST_BY_KIND.get(kind) != name:
         text = "Input should be an evaluation in exposures, or a metric in outcomes; publish guardrails without FeatBit"
         raise broken("schema_violation", (name,), text, "featbit")
     properties = _properties(user)
-    event = (_exposure if kind == "exposure" else _outcome)(each, properties)
+    event = (_to_exposure if kind == "exposure" else _to_outcome)(entry, properties)
     contract = book.flags.get(str(event.get("flagKey", ""))) or book.experiments.get(
         str(event.get("experimentKey", ""))
     )
-    others = {name: value for name, value in properties.items() if name not in FIELD_PROPERTIES}
+    attributes = {name: value for name, value in properties.items() if name not in FIELD_PROPERTIES}
     event |= {
-        "variation": _variation(event.get("variation"), contract),
+        "variation": _resolve_variation(event.get("variation"), contract),
         "unitId": user["keyId"],
-        "timestamp": each.get("timestamp"),
-        "attributes": others or None,
+        "timestamp": entry.get("timestamp"),
+        "attributes": attributes or None,
     }
     return Opened(to_json(event, inf_nan_mode="constants"))
 
 
 def _missing_fields(fields: Sequence[tuple[str, str]]) -> Broken:
     """Return the error of an event without some fields: their names, and where the producer should put them."""
-    problems = [problem("missing", (field,), f"Field required; put it into {place}") for field, place in fields]
+    problems = [problem("missing", (field,), f"Field required; put it into {location}") for field, location in fields]
     return Broken("schema_violation", *problems)
 
 
 def _is_insight(body: Json) -> bool:
     return (
         isinstance(body, dict)
-        and body.keys() <= _FIELDS
+        and body.keys() <= _INSIGHT_FIELDS
         and isinstance(body.get("user"), dict)
         and isinstance(body["user"].get("keyId"), str)
         and any(isinstance(body.get(name), list) for name in ("variations", "metrics"))
     )
 
 
-def _listed(value: Json) -> list[Json]:
+def _as_list(value: Json) -> list[Json]:
     return value if isinstance(value, list) else [] if value is None else [value]
 
 
 def _properties(user: Mapping[str, Json]) -> dict[str, Json]:
     """Return the custom properties by name; the last one of a name counts."""
     properties = {}
-    for place, each in enumerate(_listed(user.get("customizedProperties"))):
-        name = each.get("name") if isinstance(each, dict) else None
+    for location, entry in enumerate(_as_list(user.get("customizedProperties"))):
+        name = entry.get("name") if isinstance(entry, dict) else None
         if not isinstance(name, str):
-            path = ("user", "customizedProperties", place)
+            path = ("user", "customizedProperties", location)
             raise broken("bad_framing", path, "Input should be an object with name and value", "featbit")
-        if each.get("value") is not None:
-            properties[name] = each["value"]
+        if entry.get("value") is not None:
+            properties[name] = entry["value"]
     return properties
 
 
-def _exposure(evaluation: Mapping[str, Json], properties: Mapping[str, Json]) -> dict[str, Json]:
+def _to_exposure(evaluation: Mapping[str, Json], properties: Mapping[str, Json]) -> dict[str, Json]:
     served = evaluation.get("variation")
     variation = properties.get("variation", served.get("value") if isinstance(served, dict) else None)
-    absent = [("flagKey", "featureFlagKey")] * (evaluation.get("featureFlagKey") is None)
-    absent += [("variation", "variation.value")] * (variation is None)
-    absent += [(name, f"the user's custom property {name}") for name in _ROUTE if name not in properties]
-    if absent:
-        raise _missing_fields(absent)
+    missing = [("flagKey", "featureFlagKey")] * (evaluation.get("featureFlagKey") is None)
+    missing += [("variation", "variation.value")] * (variation is None)
+    missing += [(name, f"the user's custom property {name}") for name in _ROUTE if name not in properties]
+    if missing:
+        raise _missing_fields(missing)
     if evaluation.get("sendToExperiment") is False:
         text = "Input should be true: an evaluation outside of experiments is no exposure"
         raise broken("schema_violation", ("variations", 0, "sendToExperiment"), text, "featbit")
-    ran = {name: properties[name] for name in _RUN if name in properties}
-    return {"event": "FlagValue", "flagKey": evaluation["featureFlagKey"], "variation": variation} | _BY_USER | ran
+    call_fields = {name: properties[name] for name in _EXPOSURE_PROPERTIES if name in properties}
+    return (
+        {"event": "FlagValue", "flagKey": evaluation["featureFlagKey"], "variation": variation} | _BY_USER | call_fields
+    )
 
 
-def _outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> dict[str, Json]:
+def _to_outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> dict[str, Json]:
     assignment = {name: properties[name] for name in _ASSIGNMENT if name in properties}
-    absent = [("event", "eventName")] * (metric.get("eventName") is None)
+    missing = [("event", "eventName")] * (metric.get("eventName") is None)
     if assignment:  # else it names its unit alone
-        absent += [("flagKey", "the user's custom property flagKey")] * assignment.keys().isdisjoint(_ASSIGNMENT[:2])
-        absent += [("variation", "the user's custom property variation")] * ("variation" not in assignment)
-    if absent:
-        raise _missing_fields(absent)
+        missing += [("flagKey", "the user's custom property flagKey")] * assignment.keys().isdisjoint(_ASSIGNMENT[:2])
+        missing += [("variation", "the user's custom property variation")] * ("variation" not in assignment)
+    if missing:
+        raise _missing_fields(missing)
     measured = {"numericValue": metric["numericValue"]} if metric.get("numericValue") is not None else {}
     return {"event": metric["eventName"], **assignment, **measured}
 
@@ -331,15 +336,15 @@ def _outcome(metric: Mapping[str, Json], properties: Mapping[str, Json]) -> dict
 _serving: Final = lru_cache(maxsize=256)(serving)  # it parses the value again for each variation
 
 
-def _variation(value: Json, contract: Contract | None) -> Json:
+def _resolve_variation(value: Json, contract: Contract | None) -> Json:
     """Return the name of the variation that serves the value; the value itself if it is a name, or if none does.
 
     Raises Broken if several variations serve it.
     """
     if not isinstance(value, str) or contract is None or value in contract.variations:
-        return value[:_LONGEST_NAME] if isinstance(value, str) else value
+        return value[:_MAX_NAME_LENGTH] if isinstance(value, str) else value
     names = _serving(contract, value)
     if len(names) > 1:
         text = f"Input is what {' and '.join(names)} serve; name one in the user's custom property variation"
         raise broken("schema_violation", ("variations", 0, "variation", "value"), text, "featbit")
-    return names[0] if names else value[:_LONGEST_NAME]
+    return names[0] if names else value[:_MAX_NAME_LENGTH]

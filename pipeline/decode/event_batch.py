@@ -25,14 +25,14 @@ from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.judge import assignment
 from sinks.formats.arrays import offsets
 
-_COLUMNS: Final[dict[Kind, tuple[str, ...]]] = {
+_NAME_COLUMNS: Final[dict[Kind, tuple[str, ...]]] = {
     "exposure": ("assignment_unit", "model_route", "prompt_version", "retrieval_profile"),
     "outcome": (),
     "guardrail": ("guardrail", "severity"),
 }
 
 # Written out, because reading an attribute by a fixed name takes a third of the time (0.1 µs an event less).
-_NUMBERS: Final[dict[Kind, Callable[[dict[tuple[Any, ...], int], Iterable[Any]], list[int]]]] = {
+_COMBINATION_LOOKUPS: Final[dict[Kind, Callable[[dict[tuple[Any, ...], int], Iterable[Any]], list[int]]]] = {
     "exposure": lambda number, structs: [
         number[
             s.flag_key,
@@ -52,7 +52,7 @@ _NUMBERS: Final[dict[Kind, Callable[[dict[tuple[Any, ...], int], Iterable[Any]],
     ],
 }
 
-_MOST: Final = 4096  # combinations kept from batch to batch; there are only more if a name is really an identifier
+_MAX_COMBINATIONS: Final = 4096  # cached across batches; only exceeded if a producer sends IDs as names
 
 
 class NameCombinations(dict[tuple[Any, ...], int]):
@@ -60,25 +60,25 @@ class NameCombinations(dict[tuple[Any, ...], int]):
 
     def __init__(self, kind: Kind, book: ContractBook) -> None:
         super().__init__()
-        self.columns = ("flag_key", "variation", "event", "contract_version", *_COLUMNS[kind])
+        self.columns = ("flag_key", "variation", "event", "contract_version", *_NAME_COLUMNS[kind])
         self._book = book
         self._kind = kind
         self._reset()
 
     def numbers(self, structs: Iterable[Any]) -> npt.NDArray[np.int32]:
         """Return the number of each struct's combination. Numbers are valid until the next call."""
-        if len(self) > _MOST:
+        if len(self) > _MAX_COMBINATIONS:
             self._reset()
-        return np.fromiter(_NUMBERS[self._kind](self, structs), np.int32)
+        return np.fromiter(_COMBINATION_LOOKUPS[self._kind](self, structs), np.int32)
 
     def column(self, name: str, numbers: npt.NDArray[np.int32]) -> pa.DictionaryArray:
         """Return a column of names from the numbers of the combinations."""
         if not self._arrays:
-            for column, codes, words in zip(self.columns, self._codes, self._words, strict=True):
-                self._arrays[column] = np.array(codes, dtype=np.int32), pa.array(list(words), pa.string())
-        numbered, texts = self._arrays[name]
-        indices = numbered[numbers]
-        is_absent = indices < 0 if numbered.min(initial=0) < 0 else None
+            for column, codes, dictionary in zip(self.columns, self._codes, self._dictionaries, strict=True):
+                self._arrays[column] = np.array(codes, dtype=np.int32), pa.array(list(dictionary), pa.string())
+        code_by_combination, texts = self._arrays[name]
+        indices = code_by_combination[numbers]
+        is_absent = indices < 0 if code_by_combination.min(initial=0) < 0 else None
         return pa.DictionaryArray.from_arrays(indices, texts, mask=is_absent)
 
     def __missing__(self, combination: tuple[Any, ...]) -> int:
@@ -97,13 +97,14 @@ class NameCombinations(dict[tuple[Any, ...], int]):
                 self.without_flag.append(number)
             else:
                 contract, variation = assigned
-                flag_key, version = contract.flag_key, contract.version
+                flag_key = contract.flag_key
+                version = contract.version
                 contracts = [contract]
         self.named_fields.append(frozenset().union(*(contract.named_fields for contract in contracts)))
         self.quoted_fields.append(sorted({name for contract in contracts for name in contract.quoted_fields}))
         texts = (flag_key or "", variation or "", event, version, *others)
-        for codes, words, text in zip(self._codes, self._words, texts, strict=True):
-            codes.append(-1 if text is None else words.setdefault(text, len(words)))
+        for codes, dictionary, text in zip(self._codes, self._dictionaries, texts, strict=True):
+            codes.append(-1 if text is None else dictionary.setdefault(text, len(dictionary)))
         return number
 
     def _reset(self) -> None:
@@ -111,14 +112,14 @@ class NameCombinations(dict[tuple[Any, ...], int]):
         self.without_contract: list[int] = []
         """Numbers of combinations that no contract has."""
         self.without_flag: list[int] = []
-        """Numbers of combinations in events that name their unit alone."""
+        """Numbers of the combinations that name no flag, experiment or variation."""
         self.named_fields: list[frozenset[str]] = []
-        """By number: the fields whose texts such events keep."""
+        """For each combination, the fields whose text values are kept as attributes."""
         self.quoted_fields: list[list[str]] = []
-        """Those whose texts they keep even if these are numbers."""
+        """For each combination, the fields whose text values are kept even if they look like numbers."""
         self._codes: list[list[int]] = [[] for _ in self.columns]
-        self._words: list[dict[str, int]] = [{} for _ in self.columns]
-        # the same as arrays, until there is a new combination
+        self._dictionaries: list[dict[str, int]] = [{} for _ in self.columns]
+        # Caches the codes and dictionaries as arrays, until a new combination appears.
         self._arrays: dict[str, tuple[npt.NDArray[np.int32], pa.StringArray]] = {}
 
 
@@ -138,16 +139,16 @@ class EventRows:
     event_times: npt.NDArray[np.int64]  # µs
     record_times: npt.NDArray[np.int64]  # µs
 
-    def where(self, chosen: npt.NDArray[np.bool_]) -> "EventRows":
+    def where(self, mask: npt.NDArray[np.bool_]) -> "EventRows":
         return EventRows(
-            list(compress(self.records, chosen)),
-            list(compress(self.headers, chosen)),
-            self.values.filter(pa.array(chosen)),
-            self.checksums[chosen],
-            list(compress(self.structs, chosen)),
-            self.combinations[chosen],
-            self.event_times[chosen],
-            self.record_times[chosen],
+            list(compress(self.records, mask)),
+            list(compress(self.headers, mask)),
+            self.values.filter(pa.array(mask)),
+            self.checksums[mask],
+            list(compress(self.structs, mask)),
+            self.combinations[mask],
+            self.event_times[mask],
+            self.record_times[mask],
         )
 
 
@@ -156,21 +157,23 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
 
     Attributes, segments and headers are null if the record has none.
     """
-    records, structs, count = rows.records, rows.structs, len(rows.structs)
+    records = rows.records
+    structs = rows.structs
+    count = len(rows.structs)
     columns: dict[str, pa.Array] = {
-        "kind": _repeated((kind,), count),
-        "topic": _repeated((topic,), count),
+        "kind": _repeat_names((kind,), count),
+        "topic": _repeat_names((topic,), count),
         "offset": pa.array(_offsets_of(records)),
         "record_time": pa.array(rows.record_times).view(TIMESTAMP),
         "event_time": pa.array(rows.event_times).view(TIMESTAMP),
         "unit_id": pa.array([struct.unit_id for struct in structs], pa.string()),
         "event_id": pa.array([struct.event_id or None for struct in structs], pa.string()),
-        "attributes": _maps([struct.attributes for struct in structs]),
-        "segments": _lists([struct.segments for struct in structs]),
+        "attributes": _map_column([struct.attributes for struct in structs]),
+        "segments": _list_column([struct.segments for struct in structs]),
         "value": rows.values,
         "checksum": pa.array(rows.checksums),
         "key": pa.array([record.key for record in records], pa.binary()),
-        "headers": _headers(rows.headers),
+        "headers": _header_column(rows.headers),
     }
     columns |= {name: names.column(name, rows.combinations) for name in names.columns}
     match kind:
@@ -179,11 +182,13 @@ def event_batch(kind: Kind, topic: str, rows: EventRows, names: NameCombinations
             columns["failed"] = pa.array([struct.failed for struct in structs], pa.bool_())
             columns["cancelled"] = pa.array([struct.cancelled for struct in structs], pa.bool_())
             columns["trace_id"] = pa.array([struct.trace_id for struct in structs], pa.string())
-            columns["settings"] = _json_objects([struct.settings for struct in structs])
+            columns["settings"] = _json_column([struct.settings for struct in structs])
         case "outcome":
-            columns["values"] = _metrics(structs, reader)
+            columns["values"] = _metric_column(structs, reader)
         case "guardrail":
-            columns["values"] = _even_maps(("value",), np.array([struct.value for struct in structs], dtype=np.float64))
+            columns["values"] = _uniform_map_column(
+                ("value",), np.array([struct.value for struct in structs], dtype=np.float64)
+            )
             columns["confirmed"] = pa.array([struct.confirmed for struct in structs], pa.bool_())
     arrays = [columns[field.name] if field.name in columns else pa.nulls(count, field.type) for field in EVENT]
     return pa.RecordBatch.from_arrays(arrays, schema=EVENT)
@@ -194,19 +199,20 @@ def checksums_of(values: Sequence[bytes | None]) -> npt.NDArray[np.int32]:
     return np.array([crc32(value or b"") for value in values], np.uint32).view(np.int32)
 
 
-def _metrics(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray:
+def _metric_column(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray:
     """Return a map of metrics for each row, in the order in which the reader learned their names.
 
     The struct field of an absent metric is NaN, which no event can contain. Metrics without a struct field come last.
     """
-    names, count = reader.metrics, len(structs)
+    names = reader.metrics
+    count = len(structs)
     grid = np.empty((count, len(names)), dtype=np.float64)
-    for place in range(len(names)):
-        grid[:, place] = np.fromiter(map(attrgetter(f"metric_{place}"), structs), np.float64, count)
+    for index in range(len(names)):
+        grid[:, index] = np.fromiter(map(attrgetter(f"metric_{index}"), structs), np.float64, count)
     is_present = ~np.isnan(grid)
     has_others = reader.wide in set(map(type, structs))
     if names and not has_others and is_present.all():
-        return _even_maps(names, grid.ravel())
+        return _uniform_map_column(names, grid.ravel())
 
     rows, codes = np.nonzero(is_present)
     numbers = grid[is_present]
@@ -228,63 +234,67 @@ def _metrics(structs: Sequence[Struct], reader: FastReader) -> pa.MapArray:
 
 
 def _offsets_of(records: Sequence[Record]) -> npt.NDArray[np.int64]:
-    """Return the offsets. They are counted if there is no gap, which is nearly always so."""
+    """Return the records' offsets. They are nearly always consecutive, and then need not be read one by one."""
     count = len(records)
     if count and records[-1].offset - records[0].offset == count - 1:
         return np.arange(records[0].offset, records[0].offset + count)
     return np.fromiter(map(attrgetter("offset"), records), np.int64, count)
 
 
-def _maps(maps: Sequence[dict[str, str] | None]) -> pa.MapArray:
-    filled = [each for each in maps if each is not None]
-    if not filled:
+def _map_column(maps: Sequence[dict[str, str] | None]) -> pa.MapArray:
+    non_null_cells = [cell for cell in maps if cell is not None]
+    if not non_null_cells:
         return pa.nulls(len(maps), pa.map_(pa.string(), pa.string()))
-    keys = pa.array(list(chain.from_iterable(filled)), pa.string())
-    items = pa.array(list(chain.from_iterable(map(dict.values, filled))), pa.string())
-    return pa.MapArray.from_arrays(_ends(maps, filled), keys, items)
+    keys = pa.array(list(chain.from_iterable(non_null_cells)), pa.string())
+    items = pa.array(list(chain.from_iterable(map(dict.values, non_null_cells))), pa.string())
+    return pa.MapArray.from_arrays(_list_offsets(maps, non_null_cells), keys, items)
 
 
-def _json_objects(maps: Sequence[dict[str, str] | None]) -> pa.DictionaryArray:
+def _json_column(maps: Sequence[dict[str, str] | None]) -> pa.DictionaryArray:
     if not any(maps):
         return pa.nulls(len(maps), EVENT.field("settings").type)
     encode = msgspec.json.Encoder(order="sorted").encode
     return pa.array([encode(texts) if texts else None for texts in maps], pa.string()).dictionary_encode()
 
 
-def _lists(lists: Sequence[list[str] | None]) -> pa.ListArray:
-    filled = [each for each in lists if each is not None]
-    if not filled:
+def _list_column(lists: Sequence[list[str] | None]) -> pa.ListArray:
+    non_null_cells = [cell for cell in lists if cell is not None]
+    if not non_null_cells:
         return pa.nulls(len(lists), pa.list_(pa.string()))
-    return pa.ListArray.from_arrays(_ends(lists, filled), pa.array(list(chain.from_iterable(filled)), pa.string()))
+    return pa.ListArray.from_arrays(
+        _list_offsets(lists, non_null_cells), pa.array(list(chain.from_iterable(non_null_cells)), pa.string())
+    )
 
 
-def _headers(lists: Sequence[Headers]) -> pa.ListArray:
+def _header_column(lists: Sequence[Headers]) -> pa.ListArray:
     if not any(lists):
         return pa.nulls(len(lists), pa.list_(_HEADER))
     flat = list(chain.from_iterable(lists))
     keys = pa.array([key for key, _ in flat], pa.string())
     values = pa.array([value for _, value in flat], pa.binary())
     pairs = pa.StructArray.from_arrays([keys, values], fields=list(_HEADER))
-    return pa.ListArray.from_arrays(_ends([each or None for each in lists], [each for each in lists if each]), pairs)
+    cells = [headers or None for headers in lists]
+    non_null_cells = [headers for headers in lists if headers]
+    return pa.ListArray.from_arrays(_list_offsets(cells, non_null_cells), pairs)
 
 
-def _ends(every: Sequence[Sized | None], filled: Sequence[Sized]) -> pa.Int32Array:
-    """Return the offsets of a list column, null for each None in `every`; `filled` is `every` without None."""
-    present = np.ones(len(every), dtype=np.bool_)
-    if len(filled) < len(every):
-        present[:] = [each is not None for each in every]
-    ends = np.zeros(len(every) + 1, dtype=np.int32)
-    ends[1:][present] = np.fromiter(map(len, filled), dtype=np.int32, count=len(filled))
+def _list_offsets(cells: Sequence[Sized | None], non_null_cells: Sequence[Sized]) -> pa.Int32Array:
+    """Return the offsets of an Arrow list column, with null for each cell that is None."""
+    present = np.ones(len(cells), dtype=np.bool_)
+    if len(non_null_cells) < len(cells):
+        present[:] = [cell is not None for cell in cells]
+    ends = np.zeros(len(cells) + 1, dtype=np.int32)
+    ends[1:][present] = np.fromiter(map(len, non_null_cells), dtype=np.int32, count=len(non_null_cells))
     return pa.array(np.cumsum(ends, dtype=np.int32), mask=np.append(~present, False))
 
 
-def _even_maps(names: tuple[str, ...], numbers: npt.NDArray[np.float64]) -> pa.MapArray:
+def _uniform_map_column(names: tuple[str, ...], numbers: npt.NDArray[np.float64]) -> pa.MapArray:
     """Return maps with the same names, from their numbers row by row."""
     ends = pa.array(np.arange(0, len(numbers) + 1, len(names), dtype=np.int32))
-    return pa.MapArray.from_arrays(ends, _repeated(names, len(numbers)), pa.array(numbers))
+    return pa.MapArray.from_arrays(ends, _repeat_names(names, len(numbers)), pa.array(numbers))
 
 
-def _repeated(names: tuple[str, ...], count: int) -> pa.DictionaryArray:
+def _repeat_names(names: tuple[str, ...], count: int) -> pa.DictionaryArray:
     """Return a column that repeats the names."""
     return _cycle(names, 1 << count.bit_length())[:count]  # batches differ in length
 

@@ -21,10 +21,10 @@ from contracts.times import format_time
 
 Struct = Any  # a struct made at run time: fields of the model in snake_case, and `metric_0`, `metric_1`, ...
 
-_MOST_VALUES: Final = 256  # learned for one field; with more, any text is read, which takes 0.03 µs longer
-_MOST_METRICS: Final = 64  # learned beside those in flag files; the model reads outcomes with others
+_MAX_VALUES: Final = 256  # learned for one field; with more, any text is read, which takes 0.03 µs longer
+_MAX_METRICS: Final = 64  # learned beside those in flag files; the model reads outcomes with others
 
-_NAMES: Final = (
+_LEARNED_FIELDS: Final = (
     "event",
     "flag_key",
     "experiment_key",
@@ -37,7 +37,7 @@ _NAMES: Final = (
 )
 
 _NOT_LEARNED_YET: Final = "\0"
-"""Makes a Literal before anything is learned, as it needs at least one value. The model accepts it too."""
+"""A placeholder value, because a Literal type cannot be empty. The pydantic model accepts this value too."""
 
 
 class StructField(NamedTuple):
@@ -52,55 +52,55 @@ class FastReader:
     """Reads one kind of event."""
 
     decode: Callable[[Any], Struct]
-    """Returns the event in a JSON text. Raises an exception of any type for texts that the model must judge."""
+    """Parses a JSON text. Raises an exception of any type if the text needs the pydantic model's validation."""
 
     checked: Callable[[Struct], Struct]
-    """Returns the event in another struct with the same fields, or raises like `decode`."""
+    """Validates a struct of another type that has the same fields, and returns the event. Raises like `decode`."""
 
     fields: Mapping[str, StructField]
     """The fields of the struct, by their names in JSON."""
 
     blank: Struct
-    """An event with empty names, which no contract has. A new one is made whenever names are learned."""
+    """A placeholder for refused records: an event with empty names, which match no contract."""
 
     def __init__(self, kind: Kind, metrics: Iterable[str] = ()) -> None:
         """Start with these names of metrics, if the kind has metrics."""
         self._model = MODELS[kind]
         names = set(metrics).difference(info.alias for info in self._model.model_fields.values())
         self.metrics: tuple[str, ...] = tuple(sorted(filter(is_plain, names))) if kind == "outcome" else ()
-        self._most_metrics = len(self.metrics) + _MOST_METRICS
+        self._max_metrics = len(self.metrics) + _MAX_METRICS
         self._values: dict[str, set[str]] = {
-            name: {_NOT_LEARNED_YET} for name in _NAMES if name in self._model.model_fields
+            name: {_NOT_LEARNED_YET} for name in _LEARNED_FIELDS if name in self._model.model_fields
         }
-        self._make()
+        self._define_structs()
 
     def learn(self, event: Event) -> None:
         """Learn the new names in the event, unless there are too many."""
         changed = False
         for name, values in self._values.items():
             value = getattr(event, name)
-            if value is not None and value not in values and len(values) <= _MOST_VALUES:
+            if value is not None and value not in values and len(values) <= _MAX_VALUES:
                 values.add(value)
                 changed = True
         if isinstance(event, Outcome):
-            new = sorted(filter(is_plain, set(event.metrics).difference(self.metrics)))
-            if new and len(self.metrics) + len(new) <= self._most_metrics:
-                self.metrics = (*self.metrics, *new)
+            new_metrics = sorted(filter(is_plain, set(event.metrics).difference(self.metrics)))
+            if new_metrics and len(self.metrics) + len(new_metrics) <= self._max_metrics:
+                self.metrics = (*self.metrics, *new_metrics)
                 changed = True
         if changed:
-            self._make()
+            self._define_structs()
 
     def struct_of(self, event: Event) -> Struct:
         """Return an event of the model as a struct; metrics that have no field are in `others`."""
         fields = {name: getattr(event, name) for name in type(event).model_fields}
         if event.timestamp is not None:
             fields["timestamp"] = format_time(event.timestamp, "microseconds")
-        found = event.metrics if isinstance(event, Outcome) else {}
-        fields |= {f"metric_{i}": found[name] for i, name in enumerate(self.metrics) if name in found}
-        return self.wide(**fields, others={name: found[name] for name in found if name not in self.metrics})
+        metrics = event.metrics if isinstance(event, Outcome) else {}
+        fields |= {f"metric_{i}": metrics[name] for i, name in enumerate(self.metrics) if name in metrics}
+        return self.wide(**fields, others={name: metrics[name] for name in metrics if name not in self.metrics})
 
-    def _make(self) -> None:
-        self.fields = {str(info.alias): self._field(name) for name, info in self._model.model_fields.items()}
+    def _define_structs(self) -> None:
+        self.fields = {str(info.alias): self._define_field(name) for name, info in self._model.model_fields.items()}
         self.fields |= {name: StructField(f"metric_{i}", bool | float, math.nan) for i, name in enumerate(self.metrics)}
         struct = define_struct(self.fields)
         self.wide = msgspec.defstruct(
@@ -118,15 +118,15 @@ class FastReader:
         required = {name for name, info in self._model.model_fields.items() if info.is_required()}
         self.blank = struct(**dict.fromkeys({*required, "variation"}, ""))
 
-    def _field(self, name: str) -> StructField:
+    def _define_field(self, name: str) -> StructField:
         info = self._model.model_fields[name]
         hint = Annotated[info.annotation, *info.metadata] if info.metadata else info.annotation
-        kind = _fast(hint)
+        field_type = _fast(hint)
         values = self._values.get(name, set())
-        if 0 < len(values) <= _MOST_VALUES:
-            kind = Literal[tuple(sorted(values))]
-            kind = kind | None if not info.is_required() else kind
-        return StructField(name, kind) if info.is_required() else StructField(name, kind, None)
+        if 0 < len(values) <= _MAX_VALUES:
+            field_type = Literal[tuple(sorted(values))]
+            field_type = field_type | None if not info.is_required() else field_type
+        return StructField(name, field_type) if info.is_required() else StructField(name, field_type, None)
 
 
 def define_struct(fields: Mapping[str, StructField]) -> type[Struct]:
@@ -137,37 +137,38 @@ def define_struct(fields: Mapping[str, StructField]) -> type[Struct]:
 
 
 def is_plain(name: str) -> bool:
-    """Return whether the name has no escapes in JSON; structs cannot have others."""
+    """Return whether the name needs no escapes in JSON, as msgspec requires of field names."""
     return json.dumps(name, ensure_ascii=False) == f'"{name}"'
 
 
 def _fast(hint: Any) -> Any:  # noqa: ANN401 -- types are values here
     """Return the msgspec type that reads the same as the type of a model's field; TypeError if there is none."""
-    origin, arguments = get_origin(hint), get_args(hint)
-    fast: Any
+    origin = get_origin(hint)
+    arguments = get_args(hint)
+    msgspec_type: Any
     if hint == EventTime:
-        fast = str  # parsed by the column, see contracts.times
+        msgspec_type = str  # parsed by the column, see contracts.times
     elif hint == Number:
-        fast = bool | float
+        msgspec_type = bool | float
     elif origin is Annotated:
-        fast = Annotated[_fast(arguments[0]), _lengths(*arguments[1:])]
+        msgspec_type = Annotated[_fast(arguments[0]), _length_constraint(*arguments[1:])]
     elif origin in (Union, UnionType):
-        fast = Union[tuple(map(_fast, arguments))]  # noqa: UP007 -- of as many as there are
+        msgspec_type = Union[tuple(map(_fast, arguments))]  # noqa: UP007 -- of as many as there are
     elif origin is dict:
-        fast = dict[_fast(arguments[0]), _fast(arguments[1])]  # type: ignore[misc]
+        msgspec_type = dict[_fast(arguments[0]), _fast(arguments[1])]  # type: ignore[misc]
     elif origin is tuple and arguments[1:] == (...,):
-        fast = list[_fast(arguments[0])]  # type: ignore[misc]
+        msgspec_type = list[_fast(arguments[0])]  # type: ignore[misc]
     elif origin is Literal or hint in (str, bool, NoneType):
-        fast = hint
+        msgspec_type = hint
     else:
         raise TypeError(f"no struct field reads {hint} as its model does")
-    return fast
+    return msgspec_type
 
 
-def _lengths(*constraints: object) -> msgspec.Meta:
+def _length_constraint(*constraints: object) -> msgspec.Meta:
     match constraints:
-        case (StringConstraints(min_length=least, max_length=most) as lengths,) if lengths == StringConstraints(
-            min_length=least, max_length=most
+        case (StringConstraints(min_length=minimum, max_length=maximum) as lengths,) if lengths == StringConstraints(
+            min_length=minimum, max_length=maximum
         ):
-            return msgspec.Meta(min_length=least, max_length=most)
+            return msgspec.Meta(min_length=minimum, max_length=maximum)
     raise TypeError(f"no struct field checks {constraints} as its model does")

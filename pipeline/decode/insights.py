@@ -1,7 +1,7 @@
 """A fast reader of FeatBit's insights, which `pipeline.decode.envelopes` describes.
 
-Most insights differ only in user, time, attributes and number. So one of each sort is read by the rules, and its event
-is the template for the others: 4 µs for an insight, instead of 20.
+Most insights differ only in user, time, attributes and numeric value. So the first insight of each shape is fully
+validated, and its event becomes the template for later ones: 4 µs per insight, instead of 20.
 """
 
 from collections.abc import Hashable
@@ -17,42 +17,42 @@ from pipeline.decode.envelopes import FIELD_PROPERTIES, INSIGHT_MARK
 from pipeline.decode.fast_reader import FastReader
 from pipeline.decode.spellings import Spelled
 
-_MOST_TEMPLATES: Final = 1_000
-_LONGEST_TEMPLATE: Final = 2**14  # bytes of an insight; its texts stay in memory
+_MAX_TEMPLATES: Final = 1_000
+_MAX_TEMPLATE_BYTES: Final = 2**14  # bytes of an insight; its texts stay in memory
 
 
-# An insight as FeatBit's SDKs send it. Any other field or type is left to the rules.
+# An insight as FeatBit's SDKs send it. Insights with other fields or types get full validation.
 
 
-class _Part(msgspec.Struct, rename="camel", forbid_unknown_fields=True, gc=False):
+class _StrictStruct(msgspec.Struct, rename="camel", forbid_unknown_fields=True, gc=False):
     pass
 
 
-class _Property(_Part):
+class _Property(_StrictStruct):
     name: Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_LENGTH)]
     value: str | None = None
 
 
-class _User(_Part):
+class _User(_StrictStruct):
     key_id: Annotated[str, msgspec.Meta(min_length=1, max_length=UNIT_ID_LENGTH)]
     name: str | None = None
     customized_properties: list[_Property] | None = None
 
 
-class _Served(_Part):
+class _ServedVariation(_StrictStruct):
     value: str
     id: str | None = None
     reason: str | None = None
 
 
-class _Evaluation(_Part):
+class _Evaluation(_StrictStruct):
     feature_flag_key: str
-    variation: _Served
+    variation: _ServedVariation
     timestamp: int
     send_to_experiment: bool | None = None
 
 
-class _Metric(_Part):
+class _Metric(_StrictStruct):
     event_name: str
     timestamp: int
     numeric_value: float | None = None
@@ -61,7 +61,7 @@ class _Metric(_Part):
     app_type: str | None = None
 
 
-class _Insight(_Part):
+class _Insight(_StrictStruct):
     user: _User
     variations: list[_Evaluation] | None = None
     metrics: list[_Metric] | None = None
@@ -71,72 +71,77 @@ _DECODE: Final = msgspec.json.Decoder(tuple[_Insight] | _Insight).decode
 
 
 class Insights:
-    """The insights of one kind of event."""
+    """Reads the insights of one kind of event by filling in templates."""
 
     def __init__(self, reader: FastReader) -> None:
         """Start without templates; `reader` defines the structs of events."""
         self._reader = reader
         self._templates: dict[Hashable, Spelled] = {}
         self._learned_for = reader.fields
-        self._number = ""  # the attribute that holds `numericValue`, once the reader has one
+        self._value_attribute = ""  # the attribute that holds `numericValue`, once the reader has one
 
     def read(self, value: bytes) -> Spelled | None:
-        """Return the event in a record's value; None unless it is an insight of a known sort."""
+        """Return the event in a record's value, or None unless the value is an insight with a known template."""
         if not self._templates or self._learned_for is not self._reader.fields:
             return None
         try:
-            sort, own = self._split(value)
-            template, odd = self._templates[sort]
+            template_key, varying_fields = self._split(value)
+            template, odd = self._templates[template_key]
         except (ValueError, KeyError):
             return None
-        return replace(template, **own), odd
+        return replace(template, **varying_fields), odd
 
-    def learn(self, value: bytes, spelled: Spelled) -> None:
-        """Keep the event that the rules have read from a record's value, if that is a usual insight."""
-        if INSIGHT_MARK not in value or len(value) > _LONGEST_TEMPLATE:
+    def learn(self, value: bytes, event: Spelled) -> None:
+        """Store a validated event as a template, if the record's value is an ordinary insight."""
+        if INSIGHT_MARK not in value or len(value) > _MAX_TEMPLATE_BYTES:
             return
-        if self._learned_for is not self._reader.fields or len(self._templates) >= _MOST_TEMPLATES:
+        if self._learned_for is not self._reader.fields or len(self._templates) >= _MAX_TEMPLATES:
             self._templates.clear()
             self._learned_for = self._reader.fields
             number = self._reader.fields.get("numericValue")
-            self._number = number.attribute if number else ""
+            self._value_attribute = number.attribute if number else ""
         try:
-            sort, _ = self._split(value)
+            template_key, _ = self._split(value)
         except ValueError:
             return
-        self._templates[sort] = spelled
+        self._templates[template_key] = event
 
     def _split(self, value: bytes) -> tuple[Hashable, dict[str, Any]]:
-        """Return what an insight shares with its sort, and its own fields. Raises ValueError for other values."""
+        """Return an insight's template key, and the fields to fill in. Raises ValueError for other values."""
         if INSIGHT_MARK not in value:
             raise ValueError("no insight")
         body = _DECODE(value)
         insight = body[0] if isinstance(body, tuple) else body
 
-        listed = insight.user.customized_properties or ()
-        attributes = {each.name: each.value for each in listed if each.value is not None}
+        custom_properties = insight.user.customized_properties or ()
+        attributes = {entry.name: entry.value for entry in custom_properties if entry.value is not None}
         properties = tuple(map(attributes.pop, FIELD_PROPERTIES, repeat(None)))
-        own: dict[str, Any] = {"unit_id": insight.user.key_id, "attributes": attributes or None}
+        varying_fields: dict[str, Any] = {"unit_id": insight.user.key_id, "attributes": attributes or None}
 
-        sort: Hashable
+        template_key: Hashable
         if insight.variations and not insight.metrics:
             [evaluation] = insight.variations
-            own["timestamp"] = _time(evaluation.timestamp)
-            sort = properties, evaluation.feature_flag_key, evaluation.variation.value, evaluation.send_to_experiment
+            varying_fields["timestamp"] = _to_microseconds(evaluation.timestamp)
+            template_key = (
+                properties,
+                evaluation.feature_flag_key,
+                evaluation.variation.value,
+                evaluation.send_to_experiment,
+            )
         elif insight.metrics and not insight.variations:
             [metric] = insight.metrics
-            own["timestamp"] = _time(metric.timestamp)
+            varying_fields["timestamp"] = _to_microseconds(metric.timestamp)
             if metric.numeric_value is not None:
-                if not self._number:
+                if not self._value_attribute:
                     raise ValueError("a metric that the reader has not learned")
-                own[self._number] = metric.numeric_value
-            sort = properties, metric.event_name, metric.numeric_value is None
+                varying_fields[self._value_attribute] = metric.numeric_value
+            template_key = properties, metric.event_name, metric.numeric_value is None
         else:
             raise ValueError("not one event")
-        return sort, own
+        return template_key, varying_fields
 
 
-def _time(number: int) -> int:
+def _to_microseconds(number: int) -> int:
     """Return Unix time in µs."""
     time = epoch_time(number)
     if time is None:

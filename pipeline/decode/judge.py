@@ -1,12 +1,12 @@
-"""Judges one record by itself: whether it holds a valid event, and if not, why.
+"""Validates a single record, and explains why an invalid record is refused.
 
-This defines what a valid record is. `Decoder` reads whole batches and is ten times as fast, but uses this module for
-each record that it cannot accept. So the result for a record never depends on the others in its batch.
+This module defines what a valid record is. `Decoder` reads whole batches and is ten times as fast, but passes every
+record that it cannot accept to this module. So the result for a record never depends on the rest of its batch.
 
-It also finds the flag, the variation and the unit that a refused record names, to count and find it by them.
+It also extracts the flag, variation and unit of a refused record, by which dead letters are counted and searched.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -27,24 +27,24 @@ from pipeline.decode.envelopes import NO_FLAGS, Broken, Opened, broken, open_env
 APPENDED: Final = 1
 """Kafka's type of a record time that was set by the broker's clock; 0 is the producer's."""
 
-_NAMES: Final = ("flagKey", "experimentKey", "variation", "unitId")
-_LONGEST_NAME: Final = 200  # characters; names from refused records are copied to headers
-_PARSED_BYTES: Final = 1 << 20
+_IDENTIFYING_FIELDS: Final = ("flagKey", "experimentKey", "variation", "unitId")
+_MAX_NAME_LENGTH: Final = 200  # characters; names from refused records are copied to headers
+_MAX_PARSED_BYTES: Final = 1 << 20
 
 
 class Valid(NamedTuple):
-    """A valid event, what opening its envelope returned, and its odd fields."""
+    """A valid event, with the content of its envelope and its odd fields."""
 
     event: Event
     as_sent: Event
-    """The same, but its variation may be the value that it serves."""
+    """The event before a served value in `variation` was replaced by the variation's name."""
     envelope: Opened
     odd: tuple[OddField, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class RecordJudge:
-    """Judges records under one set of contracts. Refuses longer values, and events that are further in the future."""
+    """Validates records against one set of contracts, a size limit, and a limit on event times in the future."""
 
     book: ContractBook
     max_value_bytes: int
@@ -53,7 +53,7 @@ class RecordJudge:
     def judge(self, kind: Kind, record: Record, now_us: int) -> Valid | Refusal:
         """Return the event in a record of a topic of this kind, or the first reason to refuse the record."""
         try:
-            return self._valid(kind, record, now_us)
+            return self._validate_or_raise(kind, record, now_us)
         except Broken as error:
             return refuse(record, *error.args)
         except ValidationError as invalid:
@@ -62,13 +62,14 @@ class RecordJudge:
                 return refuse(record, "not_json", "decode", problems)
             return refuse(record, "schema_violation", "validate", problems)
 
-    def _valid(self, kind: Kind, record: Record, now_us: int) -> Valid:
-        value, most = record.value, self.max_value_bytes
+    def _validate_or_raise(self, kind: Kind, record: Record, now_us: int) -> Valid:
+        value = record.value
+        max_bytes = self.max_value_bytes
         if value is None:
             raise broken("tombstone", (), "Input should have a value; a record without one deletes nothing")
-        if len(value) > most:
+        if len(value) > max_bytes:
             size = value.whole[0] if isinstance(value, CutValue) else len(value)
-            raise broken("too_large", (), f"Input should have at most {most} bytes, it has {size}")
+            raise broken("too_large", (), f"Input should have at most {max_bytes} bytes, it has {size}")
         envelope = open_envelope(kind, value, record.headers, self.book) or Opened(value)
         event, odd = read_event(kind, envelope.text)
         as_sent = event
@@ -93,9 +94,10 @@ class RecordJudge:
 def assignment(
     book: ContractBook, flag_key: str | None, experiment_key: str | None, variation: str | None
 ) -> tuple[Contract, str] | None:
-    """Return the contract and the variation of an event with these names; None if it names its unit alone.
+    """Return the contract and variation that an event refers to, or None if it gives none of the three names.
 
-    The value that one variation alone serves stands for its name. Raises Broken if no contract has the names.
+    An event may give the served value instead of the variation's name, if only one variation serves that value. Raises
+    Broken if no contract matches.
     """
     if flag_key is None and experiment_key is None and variation is None:
         return None
@@ -111,16 +113,19 @@ def assignment(
             raise broken(
                 "schema_violation", ("experimentKey",), "Input should be an experiment on the flag that flagKey names"
             )
-    names = serving(contract, variation) if variation and variation not in contract.variations else [variation or ""]
+
+    names: Sequence[str] = [variation or ""]
+    if variation and variation not in contract.variations:
+        names = serving(contract, variation)
     if len(names) == 1 and names[0] in contract.variations:
         return contract, names[0]
     raise broken("unknown_variation", ("variation",), f"the flag {contract.flag_key!r} has no variation {variation!r}")
 
 
 def copied_time(headers: Headers) -> int | None:
-    """Return the event time that replays and copies have in a header; None without the header, 0 if it is no time."""
+    """Return the event time in the header of a replayed or rerouted record: None if absent, 0 if invalid."""
     times = [value for name, value in headers if name == TIMESTAMP_HEADER]
-    return _time_in((times[-1] or b"").decode(errors="replace")) if times else None
+    return _parse_time_or_zero((times[-1] or b"").decode(errors="replace")) if times else None
 
 
 def _event_time(event: Event, envelope: Opened, record: Record) -> int:
@@ -128,14 +133,14 @@ def _event_time(event: Event, envelope: Opened, record: Record) -> int:
     if event.timestamp is not None:
         return event.timestamp
     if envelope.time is not None:
-        return _time_in(envelope.time)
+        return _parse_time_or_zero(envelope.time)
     copied = copied_time(record.headers)
     if copied is not None:
         return copied
     return record_time(record.timestamp) if record.timestamp <= LATEST // 1000 else LATEST + 1
 
 
-def _time_in(text: str) -> int:
+def _parse_time_or_zero(text: str) -> int:
     try:
         return parse_time(text)
     except ValueError:
@@ -152,16 +157,18 @@ class RecordNames(NamedTuple):
 
 
 def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
-    """Return what the record names, in an envelope or not; see `open_envelope`. Raises nothing.
+    """Extract the flag, variation, unit and time from a record that may be invalid. Raises nothing.
 
-    The key of a record is its unit, also where the value cannot be read.
+    If the value has no readable unit ID, the record's key is used.
     """
     body = fields_in(record, book)
-    flag, variation, unit = body.get("flagKey"), body.get("variation"), body.get("unitId")
+    flag = body.get("flagKey")
+    variation = body.get("variation")
+    unit = body.get("unitId")
     unit = unit if isinstance(unit, str) else (record.key or b"").decode(errors="replace")
     return RecordNames(
-        flag=_name(flag) or _name(body.get("experimentKey")),
-        variation=_name(variation),
+        flag=_truncate_name(flag) or _truncate_name(body.get("experimentKey")),
+        variation=_truncate_name(variation),
         unit=unit[:UNIT_ID_LENGTH] or None,
         event_time=_stated_time(body.get("timestamp")),
     )
@@ -170,13 +177,13 @@ def names_in(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
 def fields_in(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str, Any]:
     """Return the fields of a record that may be invalid, spelt and typed as workers read them. Raises nothing."""
     value = record.value
-    if value is None or len(value) > _PARSED_BYTES:
+    if value is None or len(value) > _MAX_PARSED_BYTES:
         return {}
-    body = _object_in(value)
-    for kind in KINDS if body.keys().isdisjoint(_NAMES) else ():  # an envelope of any topic
+    body = _parse_object(value)
+    for kind in KINDS if body.keys().isdisjoint(_IDENTIFYING_FIELDS) else ():  # an envelope of any topic
         with suppress(Broken):
             if envelope := open_envelope(kind, value, record.headers, book):
-                body = _object_in(envelope.text)
+                body = _parse_object(envelope.text)
             break
     fields, _ = standardized("exposure", body)  # it has all fields that say whose a record is
     return fields
@@ -186,13 +193,13 @@ def _stated_time(timestamp: object) -> int | None:
     """Return the time in a `timestamp` field, in µs; None if it is not a valid event time."""
     time = 0
     if isinstance(timestamp, str):
-        time = _time_in(timestamp)
+        time = _parse_time_or_zero(timestamp)
     elif isinstance(timestamp, int | float):
         time = epoch_time(timestamp) or 0
     return time if EARLIEST <= time <= LATEST else None
 
 
-def _object_in(text: bytes) -> Mapping[str, Any]:
+def _parse_object(text: bytes) -> Mapping[str, Any]:
     """Return a JSON object; an empty one if the text is something else."""
     with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
         body = msgspec.json.decode(text)
@@ -200,5 +207,5 @@ def _object_in(text: bytes) -> Mapping[str, Any]:
     return {}
 
 
-def _name(value: object) -> str | None:
-    return value[:_LONGEST_NAME] if isinstance(value, str) else None
+def _truncate_name(value: object) -> str | None:
+    return value[:_MAX_NAME_LENGTH] if isinstance(value, str) else None

@@ -1,8 +1,8 @@
-"""Fast readers of events that are spelt otherwise than services should send them.
+"""Fast readers of events with non-standard field names or types, such as `unit_id` for `unitId`, or "3" for 3.
 
-A producer spells all its events alike. So a spelling is learned from events that the model has accepted, and gets a
-struct of its own. That has the producer's names, and takes any value where the producer's values differ. Only those go
-through the rules of `contracts.wire_forms`: 1 to 4 µs for an event, instead of 40.
+A producer spells all its events alike. So its *spelling* is learned from events that passed full validation, and
+compiled to a struct. The struct has the producer's field names, and accepts any value in the fields that need
+conversion. Only these fields go through `contracts.wire_forms`: 1 to 4 µs per event, instead of 40.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -32,8 +32,8 @@ from pipeline.decode.fast_reader import FastReader, Struct, StructField, define_
 Spelled = tuple[Struct, tuple[OddField, ...]]
 """An event, and its odd fields."""
 
-_MOST_SPELLINGS: Final = 4  # each one that does not fit takes 1 µs
-_MOST_FIELDS: Final = 100  # of a spelling whose values need a look; each takes 0.1 µs, even where it is absent
+_MAX_SPELLINGS: Final = 4  # trying a spelling that does not match takes 1 µs
+_MAX_FIELDS: Final = 100  # converted fields per spelling; each takes 0.1 µs, even if an event lacks it
 
 _ABSENT: Final = object()
 _NO_NUMBER: Final = str | list[Any] | dict[str, Any] | None
@@ -41,46 +41,49 @@ _NO_NUMBER: Final = str | list[Any] | dict[str, Any] | None
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """How the events of some producers differ from what services should send."""
+    """How a producer's events differ from the standard form."""
 
     names: Mapping[str, str] = field(default_factory=dict)
-    """The name that they use for each of the contract's fields that they have."""
-    loose: frozenset[str] = frozenset()
-    """The fields whose values need a look: the contract's by its names, and others that are not plain metrics."""
+    """The producer's name for each standard field that it sends."""
+    converted_fields: frozenset[str] = frozenset()
+    """The fields whose values need conversion.
+
+    These are standard fields, under their standard names, and extra fields that are not plain numbers.
+    """
 
     @classmethod
-    def of(cls, kind: Kind, given: Mapping[str, Json]) -> Self | None:
-        """Return the spelling of a valid event; None if it has two names for one field, or one that no struct can."""
+    def of(cls, kind: Kind, sent: Mapping[str, Json]) -> Self | None:
+        """Return the spelling of a valid event; None if it names a field twice, or has a name that needs escapes."""
         readers = FIELD_READERS[kind]
         names: dict[str, str] = {}
-        loose: set[str] = set()
-        for name, value in given.items():
-            meant = name if name in readers else field_meant(kind, name, value)
-            if meant in names or not is_plain(name):
+        converted_fields: set[str] = set()
+        for name, value in sent.items():
+            standard_name = name if name in readers else field_meant(kind, name, value)
+            if standard_name in names or not is_plain(name):
                 return None
-            if meant is not None:
-                names[meant] = name
-                if not _is_same(readers[meant](value, []), value):
-                    loose.add(meant)
+            if standard_name is not None:
+                names[standard_name] = name
+                if not _is_same(readers[standard_name](value, []), value):
+                    converted_fields.add(standard_name)
             elif not _is_same(read_other(kind, name, value, []), value) or value is None:
                 if field_meant(kind, name, None) is not None:  # with other values, it has another meaning
                     return None
-                loose.add(name)
-        if kind == "exposure" and given.get(names.get("fallbackUsed", "")) is None:
-            loose.add("fallbackUsed")
-        return cls(names, frozenset(loose))
+                converted_fields.add(name)
+        if kind == "exposure" and sent.get(names.get("fallbackUsed", "")) is None:
+            converted_fields.add("fallbackUsed")
+        return cls(names, frozenset(converted_fields))
 
     def merged(self, other: "Spelling") -> "Spelling | None":
         """Return the spelling that includes both; None if they name a field differently, or it would be too large."""
         names = {**self.names, **other.names}
-        loose = self.loose | other.loose
-        if not self.names.items() <= names.items() or len(loose) > _MOST_FIELDS:
+        converted_fields = self.converted_fields | other.converted_fields
+        if not self.names.items() <= names.items() or len(converted_fields) > _MAX_FIELDS:
             return None
-        return Spelling(names, loose)
+        return Spelling(names, converted_fields)
 
 
 class Spellings:
-    """The spellings that one kind of event comes in."""
+    """Learns the spellings of one kind of event, and reads events in these spellings."""
 
     def __init__(self, kind: Kind, reader: FastReader) -> None:
         """Start without spellings; `reader` knows the names of metrics, and checks the results."""
@@ -91,7 +94,7 @@ class Spellings:
         self._compiled_for = reader.fields
 
     def read(self, text: bytes) -> Spelled | None:
-        """Return the event in a JSON text; None if the model must judge it."""
+        """Return the event in a JSON text, or None if the text needs full validation."""
         if len(text) > 2 * RECORD_DEPTH and text.count(b"{") + text.count(b"[") >= RECORD_DEPTH:
             return None  # it may be deeper than the model allows
         for read in self._readers:
@@ -101,35 +104,35 @@ class Spellings:
                 continue
         return None
 
-    def learn(self, given: Mapping[str, Json] | None) -> None:
+    def learn(self, sent: Mapping[str, Json] | None) -> None:
         """Learn the spelling of an event that the model has accepted, and the names that the reader has learned."""
         before = [*self._spellings]
-        if given is not None and (spelling := Spelling.of(self._kind, given)) is not None:
+        if sent is not None and (spelling := Spelling.of(self._kind, sent)) is not None:
             self._add(spelling)
         if self._spellings != before or self._compiled_for is not self._reader.fields:
             self._compiled_for = self._reader.fields
             self._readers = [_compile(self._kind, spelling, self._reader) for spelling in self._spellings]
 
     def _add(self, new: Spelling) -> None:
-        if not new.loose and all(meant == name for meant, name in new.names.items()):
+        if not new.converted_fields and all(standard_name == name for standard_name, name in new.names.items()):
             return  # as services should send it
-        for place, known in enumerate(self._spellings):
+        for index, known in enumerate(self._spellings):
             if (merged := known.merged(new)) is not None:
-                self._spellings[place] = merged
+                self._spellings[index] = merged
                 return
-        if len(self._spellings) < _MOST_SPELLINGS and len(new.loose) <= _MOST_FIELDS:
+        if len(self._spellings) < _MAX_SPELLINGS and len(new.converted_fields) <= _MAX_FIELDS:
             self._spellings.append(new)
 
 
-def _is_same(standard: Json, given: Json) -> bool:
+def _is_same(standard: Json, sent: Json) -> bool:
     """Return whether a struct reads the given value as the standard one: 1 is 1.0, but not `true`."""
     if isinstance(standard, tuple):
         standard = [*standard]
-    return standard == given and isinstance(standard, bool) == isinstance(given, bool)
+    return standard == sent and isinstance(standard, bool) == isinstance(sent, bool)
 
 
 def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[bytes], Spelled]:
-    """Return a function that reads JSON texts in a spelling, and raises ValueError for those that it cannot."""
+    """Return a function that reads JSON texts in this spelling, and raises ValueError for other texts."""
     readers = FIELD_READERS[kind]
     renamed = set(spelling.names.values()).difference(readers)
     fields: dict[str, StructField] = {}
@@ -139,26 +142,30 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[by
         name = spelling.names.get(standard, standard)
         if standard in renamed:  # a metric with this name is left to the model
             continue
-        if standard not in spelling.loose:
+        if standard not in spelling.converted_fields:
             fields[name] = known
         elif standard in readers:
             is_metric_if_number = field_meant(kind, name, 0) is None and name != standard
             fields[name] = StructField(known.attribute, _NO_NUMBER if is_metric_if_number else Any, None)
-            steps.append((known.attribute, _OWN_STEPS.get(standard, readers[standard])))
+            steps.append((known.attribute, _FAST_FIELD_READERS.get(standard, readers[standard])))
         else:
             fields[name] = StructField(known.attribute, Any, None)
-            steps.append((known.attribute, partial(_metric, name)))
+            steps.append((known.attribute, partial(_read_metric, name)))
     # The readers of the contract's fields return what they cannot read as it is.
-    is_checked = spelling.loose.isdisjoint(readers.keys() - _OWN_STEPS.keys()) and renamed.isdisjoint(reader.metrics)
+    is_checked = spelling.converted_fields.isdisjoint(
+        readers.keys() - _FAST_FIELD_READERS.keys()
+    ) and renamed.isdisjoint(reader.metrics)
 
-    for number, name in enumerate(sorted(spelling.loose.difference(reader.fields))):
+    for number, name in enumerate(sorted(spelling.converted_fields.difference(reader.fields))):
         fields[name] = StructField(f"other_{number}", Any, _ABSENT)
-        steps.append((f"other_{number}", _ignoring(kind, name)))
+        steps.append((f"other_{number}", _ignored_field_reader(kind, name)))
 
     decode = msgspec.json.Decoder(define_struct(fields)).decode
-    if foreign := resembled(kind, fields.keys()):
-        own = [fields[name].attribute for name in reader.metrics if name not in foreign | renamed]
-        decode = partial(_without_other_kinds, decode, own)
+    if ambiguous_names := resembled(kind, fields.keys()):
+        distinctive_metrics = [
+            fields[name].attribute for name in reader.metrics if name not in ambiguous_names | renamed
+        ]
+        decode = partial(_decode_ambiguous_outcome, decode, distinctive_metrics)
 
     def read(text: bytes) -> Spelled:
         event = decode(text)
@@ -170,7 +177,7 @@ def _compile(kind: Kind, spelling: Spelling, reader: FastReader) -> Callable[[by
     return read
 
 
-def _timestamp(value: Json, _odd: list[OddField]) -> str | int | None:
+def _read_timestamp(value: Json, _odd: list[OddField]) -> str | int | None:
     """Return a time as text, or in µs: to write a number as text and parse it again would take 3 µs."""
     if value is None or isinstance(value, str):
         return value
@@ -179,7 +186,7 @@ def _timestamp(value: Json, _odd: list[OddField]) -> str | int | None:
     raise ValueError("no time")
 
 
-def _fallback(value: Json, odd: list[OddField]) -> bool:
+def _read_fallback(value: Json, odd: list[OddField]) -> bool:
     answer = FIELD_READERS["exposure"]["fallbackUsed"](value, odd)
     if answer is None:
         odd.append(NO_FALLBACK)
@@ -189,16 +196,16 @@ def _fallback(value: Json, odd: list[OddField]) -> bool:
     raise ValueError("no boolean")
 
 
-_OWN_STEPS: Final[Mapping[str, FieldReader]] = {"timestamp": _timestamp, "fallbackUsed": _fallback}
+_FAST_FIELD_READERS: Final[Mapping[str, FieldReader]] = {"timestamp": _read_timestamp, "fallbackUsed": _read_fallback}
 
 
-def _metric(name: str, value: Json, odd: list[OddField]) -> float:
+def _read_metric(name: str, value: Json, odd: list[OddField]) -> float:
     number = read_other("outcome", name, value, odd)
     return nan if number is None else number
 
 
-def _ignoring(kind: Kind, name: str) -> FieldReader:
-    """Return the step for a field that is no part of the event. It often has the same text as in the event before."""
+def _ignored_field_reader(kind: Kind, name: str) -> FieldReader:
+    """Return the reader of an ignored field. It caches its last result, since the text often repeats."""
     last_text: str | None = None
     last_odd: list[OddField] = []
 
@@ -207,18 +214,21 @@ def _ignoring(kind: Kind, name: str) -> FieldReader:
         if value is _ABSENT:
             return
         if last_text is None or value != last_text:
-            found: list[OddField] = []
-            if read_other(kind, name, value, found) is not None:
+            odd_fields: list[OddField] = []
+            if read_other(kind, name, value, odd_fields) is not None:
                 raise ValueError("a metric that the reader has not learned")
             last_text = value if isinstance(value, str) else None
-            last_odd = found
+            last_odd = odd_fields
         odd += last_odd
 
     return ignore
 
 
-def _without_other_kinds(decode: Callable[[bytes], Struct], metrics: Iterable[str], text: bytes) -> Struct:
-    """Decode an outcome that resembles another kind of event. It is none if it has one of these metrics of its own."""
+def _decode_ambiguous_outcome(decode: Callable[[bytes], Struct], metrics: Iterable[str], text: bytes) -> Struct:
+    """Decode an outcome whose field names resemble another kind of event.
+
+    A value in any of `metrics` proves that it is an outcome. Raises ValueError if it is of another kind.
+    """
     event = decode(text)
     for attribute in metrics:
         value = getattr(event, attribute)

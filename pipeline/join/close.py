@@ -1,11 +1,11 @@
 """The close: decides all windows and events up to a watermark, over the open events of a partition.
 
-1. `parts` selects the units of which something may be decided, by time and a hash of the unit, and divides them.
-2. `fates` reads what the rules need of their events, as numbers, and applies the rules of docs/joining.md to all units
-   at once. `windows` finds the metric window of an event.
-3. `facts` computes what facts say.
+1. `parts` selects the units that may have events to decide, and divides them by unit hash.
+2. `fates` reads their events as arrays of numbers, and applies the rules of docs/joining.md to all units at once.
+   `windows` finds the metric window of each event.
+3. `facts` computes the counts, marks and metrics of each closed window.
 
-No clock, no Kafka, and no files but those that `CloseInput` names.
+A close uses no clock and no Kafka, and reads only the files in its `CloseInput`.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -33,14 +33,14 @@ from sinks.formats.tables import EVENTS, UNJOINED
 MEMORY: Final = 10**9
 """Bytes that a close may take by default."""
 
-_PIECES: Final = 24
-"""The share of the memory that a piece of a table takes; with what is made of it, five times as much."""
+_MEMORY_PER_PIECE_RATIO: Final = 24
+"""A piece of a table may take 1/24 of the memory. Processing a piece takes five times its size."""
 
 _PIECE_BYTES: Final = 16 * 2**20
-"""The most that a piece takes."""
+"""The maximum size of a piece."""
 
-_MANY_EVENTS: Final = 300_000
-"""From which a close may need more memory than reading does."""
+_LARGE_CLOSE_EVENTS: Final = 300_000
+"""With more events than this, a close may need more memory than reading does."""
 
 DEAD_LETTERS: Final = pa.schema(
     [
@@ -53,14 +53,14 @@ DEAD_LETTERS: Final = pa.schema(
 )
 """The dead letters of a close: the record as it was read, with the reason `late` or `no_exposure`."""
 
-_OF_JOINED: Final = [name for name in EVENT.names if name in {*OF_EVENTS, *EVENTS.names, *ORIGIN}]
-_OF_UNJOINED: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN}]
-_OF_DEAD_LETTERS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN}]
+_JOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*OF_EVENTS, *EVENTS.names, *ORIGIN}]
+_UNJOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN}]
+_DEAD_LETTER_COLUMNS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN}]
 
 Write: TypeAlias = Callable[[str, pa.Table], None]
 """Takes the name of one of the lake's tables, and some rows of it."""
 
-_FateOfEach: TypeAlias = npt.NDArray[np.int8]
+_FateCodes: TypeAlias = npt.NDArray[np.int8]
 """For each event, an index of `FATES`."""
 
 
@@ -69,10 +69,13 @@ class Closed:
     """The result of a close, besides the rows that it has written."""
 
     is_waiting: Booleans
-    """By row ID: the new events that a later close decides. Decided ones may be shown to it too, since it knows them by
-    their time or by the closed window that holds them."""
-    is_forgotten: Booleans
-    """By row ID: the new events that it would not know, and that must not be shown to it."""
+    """By row ID: the new events that remain open.
+
+    Later closes may also be given decided events, since they recognise these by their time or by the closed window that
+    contains them.
+    """
+    must_drop: Booleans
+    """By row ID: decided events that a later close would not recognise as decided, and so must not be given."""
     horizons: Mapping[str, Horizon]
     past_events: Mapping[str, int]
     """By flag: later closes need no event up to this time."""
@@ -82,72 +85,72 @@ class Closed:
     """Yields rows of `DEAD_LETTERS`, once, for as long as the sources can be read."""
 
 
-def close(given: CloseInput, write: Write, memory: int = MEMORY, free: Callable[[], int] = free_memory) -> Closed:
-    """Decide all that is due at `given.watermark`, and write it as rows of the tables facts, events and unjoined.
+def close(inputs: CloseInput, write: Write, memory: int = MEMORY, free: Callable[[], int] = free_memory) -> Closed:
+    """Decide all events that are due at the watermark, and write rows of the tables facts, events and unjoined.
 
-    Takes some 10 ms, 0.1 µs an open event, and 1 to 2 µs an event of a unit of which something is decided. Units are
-    decided in parts and rows are written in pieces, so it holds about 200 MB, or `memory` bytes if that is less.
+    Takes about 10 ms, plus 0.1 µs per open event, plus 1 to 2 µs per event of the selected units. Units are decided in
+    parts and rows are written in pieces, so it holds about 200 MB, or `memory` bytes if that is less.
 
     Raises OutOfMemory if a single unit has more events than fit.
     """
-    size = min(memory // _PIECES, _PIECE_BYTES)
-    fate = np.full(count_rows(given.sources), UNDECIDED, np.int8)
-    with releasing_memory() if len(fate) > _MANY_EVENTS else nullcontext():
-        for part in parts(given, memory, free):
-            fate[part.row_ids] = _close_units(given, part, write, size)
-    _write_unjoined(given, fate, write, size)
+    piece_bytes = min(memory // _MEMORY_PER_PIECE_RATIO, _PIECE_BYTES)
+    fate = np.full(count_rows(inputs.sources), UNDECIDED, np.int8)
+    with releasing_memory() if len(fate) > _LARGE_CLOSE_EVENTS else nullcontext():
+        for part in parts(inputs, memory, free):
+            fate[part.row_ids] = _close_units(inputs, part, write, piece_bytes)
+    _write_unjoined(inputs, fate, write, piece_bytes)
 
     horizons = {}
     past_events = {}
     past_windows = {}
-    for flag, horizon in given.horizons.items():
+    for flag, horizon in inputs.horizons.items():
         # The last window that may take an event starts `allowed_earliness` after it.
-        past = given.passed - horizon.longest_window - given.allowed_earliness
-        # Closing everything decides no other event of these times: it must not make later ones late.
+        past = inputs.passed - horizon.longest_window - inputs.allowed_earliness
+        # Closing everything does not advance this time further, because events that arrive later must not be late.
         decided_through = max(past, horizon.decided_through)
         horizons[flag] = horizon.model_copy(update={"decided_through": decided_through})
-        past_events[flag] = END_OF_TIME if given.everything else decided_through
-        # An undecided event may be a window long after the last one that ended, and is `outside_window` for as long.
+        past_events[flag] = END_OF_TIME if inputs.everything else decided_through
+        # An event up to one window length after a closed window is `outside_window`, so keep windows that much longer.
         past_windows[flag] = past - horizon.longest_window
 
     is_waiting = fate == UNDECIDED
-    is_waiting[: given.first_new] = False
+    is_waiting[: inputs.first_new] = False
     return Closed(
         is_waiting=is_waiting,
-        is_forgotten=_find_forgotten(given, fate == LATE, horizons),
+        must_drop=_find_exposures_to_drop(inputs, fate == LATE, horizons),
         horizons=horizons,
         past_events=past_events,
         past_windows=past_windows,
-        dead_letters=_dead_letters(given, fate, size),
+        dead_letters=_dead_letters(inputs, fate, piece_bytes),
     )
 
 
-def _close_units(given: CloseInput, part: Part, write: Write, size: int) -> _FateOfEach:
+def _close_units(inputs: CloseInput, part: Part, write: Write, piece_bytes: int) -> _FateCodes:
     """Decide all events of some units, and write their facts and joined events. Return the fate of each event."""
-    events, windows = read_events(given, part.row_ids, part.closed_windows, size)
-    fates = decide(given, events, windows)
-    _write_events_and_facts(given, events, fates, write, size)
+    events, windows = read_events(inputs, part.row_ids, part.closed_windows, piece_bytes)
+    fates = decide(inputs, events, windows)
+    _write_events_and_facts(inputs, events, fates, write, piece_bytes)
     return fates.fate
 
 
-def _find_forgotten(given: CloseInput, is_late: Booleans, horizons: Mapping[str, Horizon]) -> Booleans:
+def _find_exposures_to_drop(inputs: CloseInput, is_late: Booleans, horizons: Mapping[str, Horizon]) -> Booleans:
     """Return which of the late events are exposures after all decided times.
 
     Later closes recognise a decided event by its time, or by the closed window that contains it. A late exposure is in
-    no window, so one that they saw again would open one.
+    no window, so it would open a window if a later close saw it again.
     """
-    is_forgotten = np.zeros_like(is_late)
-    for row_ids, events in rows_where(given.sources, is_late, ["kind", "flag_key", "event_time"]):
+    must_drop = np.zeros_like(is_late)
+    for row_ids, events in rows_where(inputs.sources, is_late, ["kind", "flag_key", "event_time"]):
         is_exposure = Coded.of(events["kind"]).where("exposure".__eq__)
         decided_through = Coded.of(events["flag_key"]).numbers(lambda flag: horizons[flag].decided_through)
-        is_forgotten[row_ids] = is_exposure & (times(events["event_time"]) > decided_through)
-    return is_forgotten
+        must_drop[row_ids] = is_exposure & (times(events["event_time"]) > decided_through)
+    return must_drop
 
 
-# ── Rows of the lake's tables, in pieces of about `size` bytes ────────────────────────────────────────────────────────
+# Rows of the lake's tables, in pieces of about `piece_bytes`
 
 
-def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, write: Write, size: int) -> None:
+def _write_events_and_facts(inputs: CloseInput, events: Events, fates: Fates, write: Write, piece_bytes: int) -> None:
     """Write the joined events, and the facts of the windows that close."""
     windows = fates.windows
     closing = fates.closing
@@ -156,13 +159,13 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
     variation = events.variation.at(opener)
     facts = Facts(events.contract.at(opener), start, windows.end[closing], windows.crossing()[closing])
 
-    # `windows` has those that stay open, too; facts are numbered without them.
+    # `windows` includes windows that stay open, but only closing windows get a fact number.
     fact_of_window = np.full(len(windows), -1)
     fact_of_window[closing] = np.arange(len(closing))
 
     # Each event is read once, for its own row and for what it adds to its fact. So facts come last.
     joined = np.flatnonzero(fates.fate == JOINED)
-    for piece, rows in _records_at(given, events.row_ids[joined], _OF_JOINED, size):
+    for piece, rows in _records_at(inputs, events.row_ids[joined], _JOINED_COLUMNS, piece_bytes):
         event = joined[piece]
         fact = fact_of_window[fates.window[event]]
         is_mismatched = fates.is_mismatched[event]
@@ -179,13 +182,13 @@ def _write_events_and_facts(given: CloseInput, events: Events, fates: Fates, wri
         }
         write("events", table_of(rows, computed, EVENTS))
 
-    for piece, rows in pieces_at(given.sources, events.row_ids[opener], OF_OPENERS, size):
-        write("facts", facts.rows(piece, rows, given.partition, given.checkpoint))
+    for piece, rows in pieces_at(inputs.sources, events.row_ids[opener], OF_OPENERS, piece_bytes):
+        write("facts", facts.rows(piece, rows, inputs.partition, inputs.checkpoint))
 
 
-def _write_unjoined(given: CloseInput, fate: _FateOfEach, write: Write, size: int) -> None:
+def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: Write, piece_bytes: int) -> None:
     row_ids = np.flatnonzero(fate > JOINED)
-    for piece, rows in _records_at(given, row_ids, _OF_UNJOINED, size):
+    for piece, rows in _records_at(inputs, row_ids, _UNJOINED_COLUMNS, piece_bytes):
         value = rows["value"]
         if pc.any(pc.is_in(pc.binary_slice(value, 0, 1), pa.array([b"\0", b"\1"]))).as_py():
             # Schema-registry framing, which need not be text, is left out.
@@ -194,14 +197,16 @@ def _write_unjoined(given: CloseInput, fate: _FateOfEach, write: Write, size: in
         write("unjoined", table_of(rows, {"reason": reason.texts(), "value": value.cast(pa.string())}, UNJOINED))
 
 
-def _dead_letters(given: CloseInput, fate: _FateOfEach, size: int) -> Iterator[pa.Table]:
+def _dead_letters(inputs: CloseInput, fate: _FateCodes, piece_bytes: int) -> Iterator[pa.Table]:
     """Yield the dead letters of the events that are late or have no exposure."""
     for reason in (LATE, NO_EXPOSURE):
-        for _, rows in _records_at(given, np.flatnonzero(fate == reason), _OF_DEAD_LETTERS, size):
+        for _, rows in _records_at(inputs, np.flatnonzero(fate == reason), _DEAD_LETTER_COLUMNS, piece_bytes):
             yield table_of(rows, {"reason": FATES[reason]}, DEAD_LETTERS)
 
 
-def _records_at(given: CloseInput, row_ids: RowIds, columns: list[str], size: int) -> Iterator[tuple[slice, pa.Table]]:
-    """Yield what `pieces_at` yields, with the generation and partition in which each record was read."""
-    for piece, rows in pieces_at(given.sources, row_ids, columns, size):
-        yield piece, with_positions(rows, given.generation, given.partition)
+def _records_at(
+    inputs: CloseInput, row_ids: RowIds, columns: list[str], piece_bytes: int
+) -> Iterator[tuple[slice, pa.Table]]:
+    """Like `pieces_at`, but add the generation and partition from which each record was read."""
+    for piece, rows in pieces_at(inputs.sources, row_ids, columns, piece_bytes):
+        yield piece, with_positions(rows, inputs.generation, inputs.partition)

@@ -20,8 +20,8 @@ from sinks.formats.tables import FACTS
 from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *REPORTED)
-_OF_EXPOSURES: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
-OF_EVENTS: Final = sorted({"kind", *_OF_EXPOSURES, *OF_OUTCOMES})
+_EXPOSURE_COLUMNS: Final = ["event_time", "variation", "segments", "fallback_used", "failed", "cancelled", *_ROUTE]
+OF_EVENTS: Final = sorted({"kind", *_EXPOSURE_COLUMNS, *OF_OUTCOMES})
 """The columns that facts need of their events."""
 OF_OPENERS: Final = sorted({"flag_key", "unit_id", "variation", "contract_version", "attributes", *_ROUTE})
 """The columns that facts need of the exposures that opened their windows."""
@@ -30,14 +30,14 @@ Count = Literal["exposures", "fallbacks", "failures", "outcomes", "guardrails"]
 
 
 class Facts:
-    """The facts of some windows, numbered from 0 on. Their events are added in any order, in any number of pieces."""
+    """Builds the facts of some windows, numbered from 0. Add their events in any order and in any number of pieces."""
 
     def __init__(self, contract: Coded, start: Integers, end: Integers, crosses: Booleans) -> None:
         """Take the windows: their contracts, times in µs, and whether a window of another variation overlaps them."""
         self._contract = contract
         self._start = start
         self._end = end
-        self._state = contract.paired(_eras(contract.values, start))
+        self._state = contract.paired(_latest_state_changes(contract.values, start))
         self._last_exposure = start.copy()
         self._metrics = FactMetrics(contract, start)
 
@@ -59,10 +59,10 @@ class Facts:
         self._count("guardrails", fact[is_guardrail])
         self._count("variation_mismatch", fact[is_mismatched])
 
-        exposures = events.select(_OF_EXPOSURES).filter(pa.array(is_exposure))
+        exposures = events.select(_EXPOSURE_COLUMNS).filter(pa.array(is_exposure))
         self._add_exposures(exposures, fact[is_exposure])
 
-        # An outcome that names another variation may be about what that one did. It is counted, but measures nothing.
+        # An outcome that names another variation may result from that variation. It is counted, but is in no metric.
         is_measured = is_outcome & ~is_mismatched
         outcomes = events.select(OF_OUTCOMES).filter(pa.array(is_measured))
         self._metrics.add(outcomes, fact[is_measured], rank[is_measured])
@@ -79,8 +79,8 @@ class Facts:
 
         contract = self._contract.at(fact)
         route = contract.paired(*(Coded.of(exposures[name]) for name in ("variation", *REPORTED)))
-        # A fallback runs another route on purpose, and a call without an answer may not know which one it was.
-        self._count("route_drift", fact[route.where(_drifts) & ~fell_back & ~failed & ~cancelled])
+        # A fallback runs another route on purpose, and a call without an answer may not know its route.
+        self._count("route_drift", fact[route.where(_has_route_drift) & ~fell_back & ~failed & ~cancelled])
 
         unit = contract.paired(Coded.of(exposures["assignment_unit"]))
         self._count("assignment_unit_mismatch", fact[unit.where(is_other_unit)])
@@ -89,37 +89,37 @@ class Facts:
     def _count(self, name: Count | Mark, fact: Integers) -> None:
         self._counts[name] += np.bincount(fact, minlength=len(self._start))
 
-    def rows(self, chosen: slice, opened: pa.Table, partition: int, checkpoint: int) -> pa.Table:
+    def rows(self, fact_range: slice, openers: pa.Table, partition: int, checkpoint: int) -> pa.Table:
         """Return some facts, given the exposures that opened their windows."""
-        contract = self._contract.at(chosen)
-        marked = np.column_stack([self._counts[mark][chosen] > 0 for mark in MARKS])
+        contract = self._contract.at(fact_range)
+        marked = np.column_stack([self._counts[mark][fact_range] > 0 for mark in MARKS])
         row, mark = np.nonzero(marked)
 
         computed: dict[str, pa.Array | int] = {
             "experiment_key": contract.texts(lambda contract: contract.experiment_key),
-            "state": self._state.at(chosen).texts(Contract.state_at),
-            "window_start": pa.array(self._start[chosen], TIMESTAMP),
-            "window_end": pa.array(self._end[chosen], TIMESTAMP),
-            "last_exposure_at": pa.array(self._last_exposure[chosen], TIMESTAMP),
-            **{name: pa.array(self._counts[name][chosen]) for name in get_args(Count)},
-            **{name: Coded.of(opened[name]).texts(lambda ran: ran or "") for name in DIMENSIONS},
-            "metrics": self._metrics.maps[chosen],
-            "flags": pa.ListArray.from_arrays(offsets(row, len(opened)), pa.array(MARKS).take(pa.array(mark))),
+            "state": self._state.at(fact_range).texts(Contract.state_at),
+            "window_start": pa.array(self._start[fact_range], TIMESTAMP),
+            "window_end": pa.array(self._end[fact_range], TIMESTAMP),
+            "last_exposure_at": pa.array(self._last_exposure[fact_range], TIMESTAMP),
+            **{name: pa.array(self._counts[name][fact_range]) for name in get_args(Count)},
+            **{name: Coded.of(openers[name]).texts(lambda reported: reported or "") for name in DIMENSIONS},
+            "metrics": self._metrics.maps[fact_range],
+            "flags": pa.ListArray.from_arrays(offsets(row, len(openers)), pa.array(MARKS).take(pa.array(mark))),
             "clean": pa.array(~marked.any(axis=1)),
-            "attributes": kept_attributes(contract, opened["attributes"]),
+            "attributes": kept_attributes(contract, openers["attributes"]),
             "partition": partition,
             "checkpoint": checkpoint,
         }
-        return table_of(opened, computed, FACTS)
+        return table_of(openers, computed, FACTS)
 
 
 # ── Rules, called once for each combination of values ─────────────────────────────────────────────────────────────────
 
 
-def _drifts(contract: Contract, variation: str, *ran: str | None) -> bool:
+def _has_route_drift(contract: Contract, variation: str, *reported: str | None) -> bool:
     """Return whether an exposure ran something other than the contract names for its variation."""
     route = contract.variations.get(variation)
-    return route is not None and bool(route.drift(*ran))
+    return route is not None and bool(route.drift(*reported))
 
 
 def _is_wrong_state(contract: Contract, at: int) -> bool:
@@ -127,7 +127,7 @@ def _is_wrong_state(contract: Contract, at: int) -> bool:
     return bool(contract.states) and contract.state_at(at) in UNUSED_STATES
 
 
-def _eras(contracts: Sequence[Contract], time: Integers) -> Coded:
+def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> Coded:
     """Return for each time the latest state change of any experiment up to then."""
     changes = sorted({0, *(since for contract in contracts for _, since in contract.states)})
     return Coded(np.searchsorted(changes, time, "right") - 1, changes)

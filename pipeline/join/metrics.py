@@ -45,7 +45,7 @@ class _Reader(NamedTuple):
     """A metric that reads a field."""
 
     position: int
-    """Among the metrics of its contract."""
+    """The metric's index among the metrics of its contract."""
     window_us: int
     after_us: int = 0
     where: tuple[Condition, ...] = ()
@@ -64,7 +64,7 @@ class FactMetrics:
         self._cells = _Cells(contract)
         self._readings = [_Readings(np.empty(0, np.int64), np.empty(0))]
         self._outcomes = [np.empty(0, np.int64)]  # the number of the outcome behind each reading
-        self._places = [np.empty((3, 0), np.int64)]  # rank, checksum and time of each outcome
+        self._sort_keys = [np.empty((3, 0), np.int64)]  # rank, checksum and time of each outcome
 
     def add(self, outcomes: pa.Table, window: Integers, rank: Integers) -> None:
         """Add outcomes, given the window of each and its rank among all events by event time."""
@@ -78,8 +78,8 @@ class FactMetrics:
         time = times(outcomes["event_time"])
         since_start = (time - self._start[window])[fields.outcome]
 
-        first_number = sum(places.shape[1] for places in self._places)
-        self._places.append(np.stack([rank, outcomes["checksum"].fill_null(0).to_numpy(), time]))
+        first_number = sum(keys.shape[1] for keys in self._sort_keys)
+        self._sort_keys.append(np.stack([rank, outcomes["checksum"].fill_null(0).to_numpy(), time]))
 
         # Each pass serves one reader of every source, so one pass is enough unless two metrics read the same field.
         for readers in zip_longest(*readers_by_source, fillvalue=_NO_READER):
@@ -126,10 +126,10 @@ class FactMetrics:
         """
         cell = np.concatenate([piece.cell for piece in self._readings])
         value = np.concatenate([piece.value for piece in self._readings])
-        place = _number_in_order(*np.concatenate(self._places, axis=1))[np.concatenate(self._outcomes)]
+        place = _number_in_order(*np.concatenate(self._sort_keys, axis=1))[np.concatenate(self._outcomes)]
         self._readings.clear()
         self._outcomes.clear()
-        self._places.clear()
+        self._sort_keys.clear()
 
         order = np.argsort(place, kind="stable")
         return _Readings(cell[order], value[order])
@@ -144,7 +144,7 @@ class _Cells:
     def __init__(self, contract: Coded) -> None:
         """Take the contract of each window."""
         self.metrics: list[Metric] = []
-        """Those of all contracts, one contract after another."""
+        """The metrics of all contracts, one contract after another."""
         self._contract = contract
         self._metrics_of: dict[Contract, list[Metric]] = {}
         self._first_metric: dict[Contract, int] = {}
@@ -181,8 +181,8 @@ class _Cells:
 def _number_in_order(rank: Integers, checksum: Integers, time: Integers) -> Integers:
     """Return the place of each outcome by time and checksum.
 
-    The rank orders those of one time by their bytes, so that `true` would always come after `false`. Readouts have no
-    bytes, and use the checksum too.
+    The rank orders simultaneous outcomes by their bytes, so `true` would always come after `false`. Readouts do not
+    have the bytes, and use the checksum too.
     """
     order = np.argsort(rank, kind="stable")
     tied = np.flatnonzero(is_shared(time[order]))
@@ -212,10 +212,11 @@ def _reduce(metric: Coded, slot: Integers, value: Numbers) -> Numbers:
     """Return the value of each slot, given its metric, and the slot and value of each reading."""
     result = np.zeros(len(metric.codes))
     sizes = np.bincount(slot, minlength=len(result))
-    for (aggregate, kind), example in {(each.aggregate, each.kind): each for each in metric.values}.items():
-        is_alike = metric.where(lambda metric, wanted=(aggregate, kind): (metric.aggregate, metric.kind) == wanted)
-        chosen = np.flatnonzero(is_alike[slot])
-        if len(chosen):
-            readings = value[chosen] if traits(aggregate).reads_values else np.ones(len(chosen))
-            np.copyto(result, aggregate_groups(example, readings, slot[chosen], sizes), where=is_alike)
+    examples = {(example.aggregate, example.kind): example for example in metric.values}
+    for (aggregate, kind), example in examples.items():
+        has_aggregate = metric.where(lambda metric, wanted=(aggregate, kind): (metric.aggregate, metric.kind) == wanted)
+        rows = np.flatnonzero(has_aggregate[slot])
+        if len(rows):
+            readings = value[rows] if traits(aggregate).reads_values else np.ones(len(rows))
+            np.copyto(result, aggregate_groups(example, readings, slot[rows], sizes), where=has_aggregate)
     return result

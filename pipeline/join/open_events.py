@@ -1,7 +1,7 @@
 """The open events of a partition: what a close is given, and how it reads them.
 
-Few of the open events can be decided at any close, so it reads little of most of them. A row ID stands for each event.
-Columns are read once they are needed, of the rows that need them.
+A close can decide only a few of the open events, so it refers to events by row ID. It reads a column only when it needs
+it, and only for the rows in question.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -41,7 +41,7 @@ class CloseInput:
     watermark: int
     allowed_lateness: int
     horizons: Mapping[str, "Horizon"]
-    """Of every flag."""
+    """The horizon of every flag, by flag key."""
     contracts: Mapping[str, "Contract"]
     """Every version that the events name; none of their windows is longer than the horizon's."""
     old: Sequence[Source]
@@ -88,8 +88,8 @@ class CloseInput:
     def late_through(self, flag: str) -> int:
         """Return the time up to which the flag's new outcomes and guardrails are late.
 
-        Exposures are late up to `allowed_earliness` after it. Otherwise one could still open a window for an outcome
-        that was decided without it.
+        Exposures are late up to `allowed_earliness` after this time. Otherwise an exposure could still open a window
+        for an outcome that is already decided.
         """
         passed = (self.closed_through or 0) - self.allowed_lateness
         # A longer window in a new contract must not make times undecided again.
@@ -131,8 +131,8 @@ def rows_where(
 ) -> Iterator[tuple[RowIds, pa.Table]]:
     """Yield some columns of the wanted rows, a batch at a time, each with its row IDs."""
     for source, span in zip(sources, spans(sources), strict=True):
-        for places, rows in _read(source, np.flatnonzero(is_wanted[span]), columns):
-            yield span.start + places, rows
+        for indices, rows in _read(source, np.flatnonzero(is_wanted[span]), columns):
+            yield span.start + indices, rows
 
 
 def pieces_at(
@@ -140,7 +140,7 @@ def pieces_at(
 ) -> Iterator[tuple[slice, pa.Table]]:
     """Yield the rows with these ascending IDs, about `size` bytes at a time, and which of the IDs they have."""
     first = 0
-    for rows in gathered(_picked(sources, row_ids, columns), len(row_ids), size):
+    for rows in gathered(_read_by_id(sources, row_ids, columns), len(row_ids), size):
         yield slice(first, first + len(rows)), rows
         first += len(rows)
 
@@ -149,21 +149,21 @@ def rows_at(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) 
     """Return some columns, of few bytes each, of the rows with these ascending IDs."""
     schema = {field.name: field for field in (*RESIDUE, *SEGMENT)}
     empty = pa.schema([schema[name] for name in columns]).empty_table()
-    return pa.concat_tables([empty, *_picked(sources, row_ids, columns)]).unify_dictionaries()
+    return pa.concat_tables([empty, *_read_by_id(sources, row_ids, columns)]).unify_dictionaries()
 
 
-def _picked(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) -> Iterator[pa.Table]:
+def _read_by_id(sources: Sequence[Source], row_ids: RowIds, columns: Sequence[str]) -> Iterator[pa.Table]:
     for source, span in zip(sources, spans(sources), strict=True):
         for _, rows in _read(source, _between(row_ids, span.start, span.stop) - span.start, columns):
             yield rows
 
 
-def _read(source: Source, places: Integers, columns: Sequence[str]) -> Iterator[tuple[Integers, pa.Table]]:
-    """Yield the rows of a source at these ascending places, with their places. Reads only batches that have some."""
-    if not len(places):
+def _read(source: Source, indices: Integers, columns: Sequence[str]) -> Iterator[tuple[Integers, pa.Table]]:
+    """Yield the indices and rows of a source at these ascending indices. Skips batches without such rows."""
+    if not len(indices):
         return
     for read, (first, end) in zip(source.batches, pairwise(source.bounds), strict=True):
-        in_batch = _between(places, first, end)
+        in_batch = _between(indices, first, end)
         if len(in_batch):
             rows = read(columns)
             if len(in_batch) < len(rows):

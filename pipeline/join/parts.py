@@ -1,4 +1,4 @@
-"""Selects the units of which a close may decide something, and divides them into parts that fit into memory.
+"""Selects the units that may have events to decide, and divides them into parts that fit into memory.
 
 A part is a range of unit hashes. Large partitions store their events by these ranges, so that a part reads few batches
 of each segment: see `write_segment`. Outside of a part, each open event takes a few bytes.
@@ -24,13 +24,13 @@ from sinks.formats.parquet import gathered
 from sinks.formats.segments import RESIDUE, Source, count_ranges, hash_ranges
 
 PART_EVENTS: Final = 600_000
-"""The most events of a part. They take about 130 MB, as reading a backlog does; more save little CPU time."""
+"""The maximum events per part. They take about 130 MB, like reading a backlog; larger parts save little CPU time."""
 
 _EVENT_BYTES: Final = 450
-"""Taken by each event of a part, beside the texts of its IDs."""
+"""The memory per event of a part, excluding the texts of its IDs."""
 
-_MANY: Final = 10
-"""Where more than one event in so many is due, taking all events costs less than selecting those of due units."""
+_SELECT_ALL_RATIO: Final = 10
+"""If at least one event in this many is due, taking all events costs less than selecting the due units."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,20 +50,20 @@ class _Selection:
     closed_windows: Booleans
 
 
-def parts(given: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[Part]:
-    """Yield the units of which something may be decided, in parts that fit into `memory` bytes.
+def parts(inputs: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[Part]:
+    """Yield the units that may have events to decide, in parts that fit into `memory` bytes.
 
-    Raises OutOfMemory before a part that takes more than that and more than `free()` bytes.
+    Raises OutOfMemory if a part needs more than both `memory` and `free()` bytes.
     """
-    selection = _select_units(given)
+    selection = _select_units(inputs)
     events = np.count_nonzero(selection.events)
     if not events:
         return
 
-    event_bytes = _EVENT_BYTES + 2 * _count_id_bytes(given.sources, selection.events) // events
+    event_bytes = _EVENT_BYTES + 2 * _count_id_bytes(inputs.sources, selection.events) // events
     count = count_ranges(max(events / PART_EVENTS, events * event_bytes / memory))
-    part_of_event = _assign_parts(given.sources, selection.events, count)
-    part_of_window = _assign_parts(given.residue, selection.closed_windows, count)
+    part_of_event = _assign_parts(inputs.sources, selection.events, count)
+    part_of_window = _assign_parts(inputs.residue, selection.closed_windows, count)
     del selection  # a byte for each open event
 
     for number in sorted(set(pc.unique(part_of_event).to_pylist()) - {count}):
@@ -71,10 +71,10 @@ def parts(given: CloseInput, memory: int, free: Callable[[], int]) -> Iterator[P
         needed = len(row_ids) * event_bytes
         if needed > memory and needed > free():
             raise OutOfMemory(
-                f"partition {given.partition}: to close a unit with up to {len(row_ids):,} events takes "
+                f"partition {inputs.partition}: to close a unit with up to {len(row_ids):,} events takes "
                 f"{needed / 1e9:.1f} GB, {free() / 1e9:.1f} GB are free; give the worker more memory"
             )
-        yield Part(row_ids, rows_at(given.residue, np.flatnonzero(part_of_window == number), RESIDUE.names))
+        yield Part(row_ids, rows_at(inputs.residue, np.flatnonzero(part_of_window == number), RESIDUE.names))
 
 
 def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/sys/fs/cgroup")) -> int:
@@ -87,9 +87,9 @@ def free_memory(machine: Path = Path("/proc/meminfo"), container: Path = Path("/
         fields = dict(line.split(":", 1) for line in machine.read_text().splitlines())
         free = int(fields["MemAvailable"].split()[0]) * 1024
     with suppress(OSError, ValueError):  # "max" if the container has no bound of its own
-        most = int((container / "memory.max").read_text())
+        limit = int((container / "memory.max").read_text())
         cache = dict(line.split() for line in (container / "memory.stat").read_text().splitlines())["inactive_file"]
-        free = min(free, most - int((container / "memory.current").read_text()) + int(cache))
+        free = min(free, limit - int((container / "memory.current").read_text()) + int(cache))
     return free
 
 
@@ -109,51 +109,55 @@ def _assign_parts(sources: Sequence[Source], is_selected: Booleans, count: int) 
 # ── The units that a close may decide ─────────────────────────────────────────────────────────────────────────────────
 
 
-def _select_units(given: CloseInput) -> _Selection:
-    """Select the units with an event that is late, closes its window or expires now, and those that have returned.
+def _select_units(inputs: CloseInput) -> _Selection:
+    """Select the units that have a due event, or that have both a new event and a closed window.
 
-    That includes their events that are not due: each may decide what becomes of another.
+    All events of these units are selected, because any event can affect the fate of another.
     """
-    is_due = _find_due_events(given)
-    if np.count_nonzero(is_due) * _MANY >= len(is_due):
-        return _Selection(np.ones_like(is_due), np.ones(count_rows(given.residue), np.bool_))
+    is_due = _find_due_events(inputs)
+    if np.count_nonzero(is_due) * _SELECT_ALL_RATIO >= len(is_due):
+        return _Selection(np.ones_like(is_due), np.ones(count_rows(inputs.residue), np.bool_))
 
-    due = rows_where(given.sources, is_due, ["unit_hash"])
+    due = rows_where(inputs.sources, is_due, ["unit_hash"])
     # A new event may belong to a closed window, and then it is late, however recent it is.
-    returned = rows_where(given.residue, _find_windows_with_new_events(given), ["unit_hash"])
+    returned = rows_where(inputs.residue, _find_windows_with_new_events(inputs), ["unit_hash"])
     units = pa.chunked_array([rows["unit_hash"].chunk(0) for _, rows in chain(due, returned)], pa.uint64())
-    return _Selection(_find_units(given.sources, units), _find_units(given.residue, units))
+    return _Selection(_find_units(inputs.sources, units), _find_units(inputs.residue, units))
 
 
-def _find_due_events(given: CloseInput) -> Booleans:
+def _find_due_events(inputs: CloseInput) -> Booleans:
     """Return which events are late, expire now, or may close a window; time alone tells, so few columns are read."""
-    shortest: dict[str, int] = {}
-    for contract in given.contracts.values():
-        shortest[contract.flag_key] = min(contract.window_us, shortest.get(contract.flag_key, contract.window_us))
+    shortest_window: dict[str, int] = {}
+    for contract in inputs.contracts.values():
+        shortest_window[contract.flag_key] = min(
+            contract.window_us, shortest_window.get(contract.flag_key, contract.window_us)
+        )
     # The window of an exposure can only end by now if the shortest one does. An outcome expires later than that.
     through = {
-        flag: max(given.late_through(flag) + given.allowed_earliness, given.due_through - shortest.get(flag, 0))
-        for flag in given.horizons
+        flag: max(
+            inputs.late_through(flag) + inputs.allowed_earliness, inputs.due_through - shortest_window.get(flag, 0)
+        )
+        for flag in inputs.horizons
     }
 
-    first_new = given.first_new
-    is_due = np.zeros(count_rows(given.sources), np.bool_)
-    for span, events in scan(given.sources, ["flag_key", "event_time"], max(through.values(), default=0)):
+    first_new = inputs.first_new
+    is_due = np.zeros(count_rows(inputs.sources), np.bool_)
+    for span, events in scan(inputs.sources, ["flag_key", "event_time"], max(through.values(), default=0)):
         flag = Coded.of(events["flag_key"])
         time = times(events["event_time"])
         is_due[span] = time <= flag.numbers(through.__getitem__)
-        # Old segments still have decided events, which cost less to skip than to write the others again.
+        # Old segments still contain decided events, because skipping these costs less than rewriting the segment.
         if span.start < first_new:
-            is_due[span] &= time > flag.numbers(given.decided_through)
+            is_due[span] &= time > flag.numbers(inputs.decided_through)
     return is_due
 
 
-def _find_windows_with_new_events(given: CloseInput) -> Booleans:
+def _find_windows_with_new_events(inputs: CloseInput) -> Booleans:
     """Return which closed windows are of a unit that has a new event."""
-    has_new_events = np.zeros(count_rows(given.residue), np.bool_)
-    arrivals = chain.from_iterable(source.tables(["unit_hash"]) for source in given.new)
+    has_new_events = np.zeros(count_rows(inputs.residue), np.bool_)
+    arrivals = chain.from_iterable(source.tables(["unit_hash"]) for source in inputs.new)
     for arrived in gathered(arrivals, PART_EVENTS, sys.maxsize):
-        has_new_events |= _find_units(given.residue, arrived["unit_hash"])
+        has_new_events |= _find_units(inputs.residue, arrived["unit_hash"])
     return has_new_events
 
 

@@ -31,7 +31,7 @@ class Preview:
 def preview(events: pa.Table, contracts: Iterable[Contract]) -> Preview:
     """Join at least one row of `EVENT`, as if there were no other events and none were late."""
     versions = {contract.version: contract for contract in contracts}
-    given = CloseInput(
+    inputs = CloseInput(
         partition=0,
         checkpoint=0,
         closed_through=None,
@@ -44,6 +44,6 @@ def preview(events: pa.Table, contracts: Iterable[Contract]) -> Preview:
         residue=(),
         everything=True,
     )
-    fates = decide(given, *read_events(given, np.arange(len(events)), RESIDUE.empty_table(), _PIECE_BYTES))
+    fates = decide(inputs, *read_events(inputs, np.arange(len(events)), RESIDUE.empty_table(), _PIECE_BYTES))
     crosses = np.append(fates.windows.crossing(), [False])  # the window of an event without one is -1
     return Preview(fates.fate == FATES.index("duplicate"), fates.is_mismatched, crosses[fates.window])

@@ -59,8 +59,8 @@ class JointWatermark:
         behind = [
             self._latest[topic] for topic, end_at in self._end_at.items() if end_at is None or now - end_at > END_TTL
         ]
-        # A topic without events would hold the watermark forever if it did not count as at its end. One that was never
-        # read may begin with any time, so then nothing is known.
+        # A topic without events would hold the watermark forever if it did not count as at its end. A topic that was
+        # never read may begin with any event time, so the watermark cannot move yet.
         known = [time for time in behind or self._latest.values() if time is not None]
         if known and None not in behind:
             self.reach((min if behind else max)(known) - self._out_of_orderness)
@@ -69,7 +69,7 @@ class JointWatermark:
         elif self._follows_from is None:
             self._follows_from = now + self._idle_timeout
         elif self._watermark is not None and now > self._follows_from:
-            # By the time that has passed, not to the clock: a jump would close windows whose events are on their way.
+            # Add the elapsed time. Jumping to the clock would close windows whose events are still on their way.
             self._watermark += now - self._follows_from
             self._follows_from = now
         return self._watermark

@@ -1,4 +1,4 @@
-"""Metric windows: which ones exposures open, and which of them hold an instant.
+"""Metric windows: which exposures open a window, and which window contains an instant.
 
 All units are handled at once, in `n log n` steps, whether there are many small ones or a single large one. Units are
 numbers, and so are assignments: a unit with one of its variations. Times are µs since the epoch, intervals half-open.
@@ -19,22 +19,27 @@ class Timeline:
 
     def __init__(self, group: Integers, instant: Integers) -> None:
         """Take the instants in any order; groups are numbers from 0 on."""
-        self._groups, self._first, last = 0, 0, 0
+        self._groups = 0
+        self._first = 0
+        last = 0
         if len(instant):
-            self._groups, self._first, last = int(group.max()) + 1, int(instant.min()), int(instant.max())
+            self._groups = int(group.max()) + 1
+            self._first = int(instant.min())
+            last = int(instant.max())
         self._width = last - self._first + 2
-        self._ranked = None
+        self._sorted_instants = None
         # Keys must fit 64 bits. With months of a million units they would not, so instants become their ranks.
         if (self._groups + 1) * self._width >= 2**63:
-            self._ranked, self._width = np.sort(instant), len(instant) + 1
+            self._sorted_instants = np.sort(instant)
+            self._width = len(instant) + 1
         self._keys = np.sort(self.key(group, instant), kind="stable")  # the stable sort is fast if it is sorted already
 
     def key(self, group: Integers, instant: Integers | int) -> Integers:
-        """Return numbers that compare with those of the instants as group and instant do."""
-        if self._ranked is None:
+        """Return sort keys that order by group and then by instant, comparable with the keys of the stored instants."""
+        if self._sorted_instants is None:
             offset: Integers = np.clip(instant - self._first, 0, self._width - 1)
         else:
-            offset = np.searchsorted(self._ranked, instant)
+            offset = np.searchsorted(self._sorted_instants, instant)
         # Groups without an instant may have higher numbers. They all come after the last instant.
         return np.minimum(group, self._groups) * self._width + offset
 
@@ -45,15 +50,15 @@ class Timeline:
 
 @dataclass(frozen=True, slots=True)
 class Windows:
-    """Metric windows `[start, end)`, sorted by assignment and start. Those of one assignment do not overlap."""
+    """Metric windows `[start, end)`, sorted by assignment and start. The windows of one assignment do not overlap."""
 
     unit: Integers
     assignment: Integers
-    """Numbered like the units, then like the names of variations."""
+    """Assignments are numbered in the order of their units, then of their variations' names."""
     start: Integers
     end: Integers
     opener: Integers
-    """The exposure that opened it, -1 if an earlier close has closed it."""
+    """The exposure that opened each window; -1 for windows of earlier closes."""
 
     @classmethod
     def sorted(
@@ -84,70 +89,76 @@ class Windows:
 
     def of_unit(self, unit: Integers, time: Integers) -> Integers:
         """Return the first window of the unit, by start and assignment, that holds each time, -1 without one."""
-        windows = self._of(unit)
+        windows = self._windows_of_units(unit)
         if not len(windows):
             return np.full(len(unit), -1)
         windows = windows[np.lexsort((self.start[windows], self.unit[windows]))]
         ends = Timeline(self.unit[windows], self.end[windows])
         # The latest end so far. The window that first takes it beyond a time is the first that can hold this time.
-        reached = np.maximum.accumulate(ends.key(self.unit[windows], self.end[windows]))
-        first = np.append(windows, -1)[np.searchsorted(reached, ends.key(unit, time + 1))]
+        latest_end = np.maximum.accumulate(ends.key(self.unit[windows], self.end[windows]))
+        first = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
         return np.where((first >= 0) & (self.unit[first] == unit) & (self.start[first] <= time), first, -1)
 
     def upcoming(self, unit: Integers, assignment: Integers, time: Integers, *, within: int, since: int) -> Integers:
-        """Return the window that would hold each time if all began `within` earlier, -1 without one.
+        """Return the window that starts at most `within` after each time, or -1.
 
-        Of the assignment, or else the first of the unit, of which no window may hold the time as it is. Counts only
-        windows that last no less, and end after `since`.
+        Prefers a window of the same assignment to the unit's first window. No window of the unit may already contain
+        the time. Only windows that last at least `within` and end after `since` count.
         """
         # A shorter window could close before another variation's opens that is in reach of the same event. Then the
         # order of arrival would decide which of them takes it.
-        windows = self._of(unit)
+        windows = self._windows_of_units(unit)
         windows = windows[(self.end[windows] - self.start[windows] >= within) & (self.end[windows] > since)]
         earlier = self.at(windows)
         earlier = replace(earlier, start=earlier.start - within)
-        own = earlier.of_assignment(assignment, time)
-        return np.append(windows, -1)[np.where(own >= 0, own, earlier.of_unit(unit, time))]
+        same_variation = earlier.of_assignment(assignment, time)
+        return np.append(windows, -1)[np.where(same_variation >= 0, same_variation, earlier.of_unit(unit, time))]
 
     def ended(self, unit: Integers, after: Integers, through: Integers | int) -> Booleans:
         """Return whether a window of the unit ended in each `(after, through]`."""
-        windows = self._of(unit)
+        windows = self._windows_of_units(unit)
         ends = Timeline(self.unit[windows], self.end[windows])
         return ends.before(unit, through + 1) > ends.before(unit, after + 1)
 
     def crossing(self) -> Booleans:
         """Return which windows overlap one of another variation of their unit."""
-        found = np.zeros(len(self), np.bool_)
-        several = np.flatnonzero(is_shared(self.unit))
-        unit, start, end = self.unit[several], self.start[several], self.end[several]
-        # Those that start before its end, less those that have ended by its start: no window is compared with another.
+        is_crossing = np.zeros(len(self), np.bool_)
+        shared_rows = np.flatnonzero(is_shared(self.unit))
+        unit = self.unit[shared_rows]
+        start = self.start[shared_rows]
+        end = self.end[shared_rows]
+        # Count the windows that start before a window's end, minus those that end by its start. This compares no pairs.
         overlapping = Timeline(unit, start).before(unit, end) - Timeline(unit, end).before(unit, start + 1)
-        # Each overlaps itself. Others can only be of another variation, as those of one assignment do not overlap.
-        found[several] = overlapping > 1
-        return found
+        # Each window overlaps itself. Any other overlapping window must belong to another variation.
+        is_crossing[shared_rows] = overlapping > 1
+        return is_crossing
 
-    def _of(self, unit: Integers) -> Integers:
+    def _windows_of_units(self, unit: Integers) -> Integers:
         """Return the windows of these units: few, where most units have a single window."""
-        is_asked = np.zeros(max(unit.max(initial=0), self.unit.max(initial=0)) + 1, np.bool_)
-        is_asked[unit] = True
-        return np.flatnonzero(is_asked[self.unit])
+        is_wanted = np.zeros(max(unit.max(initial=0), self.unit.max(initial=0)) + 1, np.bool_)
+        is_wanted[unit] = True
+        return np.flatnonzero(is_wanted[self.unit])
 
 
 def opening(assignment: Integers, start: Integers, end: Integers) -> Booleans:
-    """Return which exposures open a window, given the one that each would open; they are sorted by assignment and time.
+    """Return which exposures open a window, given the start and end of the window that each exposure would open.
 
-    The first exposure of an assignment opens one, and then the first at or after the end of each window.
+    Exposures must be sorted by assignment and time. An assignment's first exposure opens a window, and so does the
+    first exposure at or after each window's end. With windows of length 10, exposures at 0, 4, 12 and 21 open windows
+    at 0 and 12.
     """
-    found = is_first(assignment)
-    several = np.flatnonzero(is_shared(assignment))
-    assignment, start, end = assignment[several], start[several], end[several]
-    opens = np.append(found[several], True)
-    # The exposure that would open the next window, if this one opened one. To follow these links one at a time takes as
+    is_opener = is_first(assignment)
+    shared_rows = np.flatnonzero(is_shared(assignment))
+    assignment = assignment[shared_rows]
+    start = start[shared_rows]
+    end = end[shared_rows]
+    opens = np.append(is_opener[shared_rows], True)
+    # Link each exposure to the exposure that would open the next window. Following the links one by one would take as
     # many steps as an assignment has windows.
-    next_opener = np.append(Timeline(assignment, start).before(assignment, end), len(several))
-    # Each round doubles the steps: after n of them, the first 2**n windows of every assignment are found.
+    next_opener = np.append(Timeline(assignment, start).before(assignment, end), len(shared_rows))
+    # Pointer jumping: after n rounds, the first 2**n windows of every assignment are found.
     while not opens[next_opener[opens]].all():
         opens[next_opener[opens]] = True
         next_opener = next_opener[next_opener]
-    found[several] = opens[:-1]
-    return found
+    is_opener[shared_rows] = opens[:-1]
+    return is_opener

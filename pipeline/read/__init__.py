@@ -1,1 +1,1 @@
-"""Step 1, read: whole fetches from Kafka, and the checks of topics and offsets."""
+"""Step 1, read: receives whole fetches from Kafka, and checks topics and offsets. Start at `consumer.py`."""

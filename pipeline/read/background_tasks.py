@@ -1,7 +1,7 @@
-"""Notices that reading has ended, which neither Faust nor aiokafka always say.
+"""Detects that the consumer has stopped, which Faust and aiokafka do not always report.
 
-Their parts run in background tasks. If one returned early, or waited for somebody to take its error, the worker would
-keep its partitions and read nothing.
+Both run background tasks. If a task returned early, or held an error that nobody retrieves, the worker would keep its
+partitions and read nothing.
 
 This module uses private members, and tests/pipeline/read/test_background_tasks.py fails when an upgrade moves one:
 
@@ -23,10 +23,9 @@ from contracts.errors import EvidenceError, KafkaUnavailable, SettingsError
 
 
 class BackgroundTasks:
-    """The background tasks that read."""
+    """Watches the consumer's tasks. A task that `check` has once seen is expected to keep running."""
 
     def __init__(self, app: faust.App) -> None:
-        """Expect those that `check` finds."""
         self._app = app
         self._expected: dict[Service, set[str]] = {}
 
@@ -40,7 +39,7 @@ class BackgroundTasks:
             if not service.started or service.should_stop:  # Faust stops some in a rebalance, and starts them again
                 self._expected.pop(service, None)
                 continue
-            running = {_name(task) for task in [*service._futures] if not task.done()}  # noqa: SLF001
+            running = {_task_name(task) for task in [*service._futures] if not task.done()}  # noqa: SLF001
             expected = self._expected.setdefault(service, set())
             if ended := expected - running:
                 raise EvidenceError(f"the consumer ended: {min(ended)} returned; see the log, and start again")
@@ -62,9 +61,9 @@ def refusal(error: Exception) -> EvidenceError:
                 "which is 6s by default, and at most their group.max.session.timeout.ms"
             )
         case _:
-            what = str(error) or type(error).__name__
+            cause = str(error) or type(error).__name__
             fix = "stop other software that uses the group, or set EVIDENCE_GROUP to a new one"
-            return KafkaUnavailable(f"Kafka refuses this worker in its group ({what}); {fix}")
+            return KafkaUnavailable(f"Kafka refuses this worker in its group ({cause}); {fix}")
 
 
 def _check_client(consumer: Any) -> None:  # noqa: ANN401 - aiokafka is untyped
@@ -73,25 +72,26 @@ def _check_client(consumer: Any) -> None:  # noqa: ANN401 - aiokafka is untyped
         return
     if (error := coordinator._pending_exception) is not None:  # noqa: SLF001 - it waits until somebody takes it
         raise refusal(error)
-    parts = (consumer._client._sync_task, consumer._fetcher._fetch_task, coordinator._coordination_task)  # noqa: SLF001
-    for task in parts:
+    tasks = (consumer._client._sync_task, consumer._fetcher._fetch_task, coordinator._coordination_task)  # noqa: SLF001
+    for task in tasks:
         if task.done():
-            why = "cancelled" if task.cancelled() else task.exception() or "returned"
-            raise EvidenceError(f"the consumer ended: {_name(task)}: {why}; see the log, and start again")
+            cause = "cancelled" if task.cancelled() else task.exception() or "returned"
+            raise EvidenceError(f"the consumer ended: {_task_name(task)}: {cause}; see the log, and start again")
 
 
 def _services(app: faust.App) -> Iterator[Service]:
     """Yield the app and all services below it, each once: Faust's tree has loops."""
-    left, seen = [app], set[Service]()
-    while left:
-        service = left.pop()
+    pending = [app]
+    seen = set[Service]()
+    while pending:
+        service = pending.pop()
         if isinstance(service, Service) and service not in seen:
             seen.add(service)
             yield service
-            left += [getattr(child, "data", child) for child in service.beacon.children]
+            pending += [getattr(child, "data", child) for child in service.beacon.children]
 
 
-def _name(task: Any) -> str:  # noqa: ANN401 - a task of asyncio or a coroutine in one of Faust
+def _task_name(task: Any) -> str:  # noqa: ANN401 - a task of asyncio or a coroutine in one of Faust
     part = getattr(task, "__wrapped__", task)
     coroutine: Any = part.get_coro() if isinstance(part, asyncio.Task) else part
     return str(coroutine.__qualname__)

@@ -45,7 +45,7 @@ FETCH_BYTES: Final = 2**19
 """How much the broker waits for in live traffic. A response costs about 3 ms, however few records it has."""
 
 REQUEST_MS: Final = 90_000
-"""How long a broker may take to answer. It answers a member of the group after a rebalance: see `LONGEST_SESSION`."""
+"""How long a broker may take to answer. A request to join the group waits for the rebalance: see `MAX_SESSION`."""
 
 REBALANCE_MS: Final = 60_000
 """How long the group waits in a rebalance for members that have not joined again."""
@@ -57,7 +57,7 @@ A worker that joins while a broker starts may see no topics, and gets no partiti
 """
 
 COMMIT_S: Final = 10.0
-"""How long a commit to the group may take. aiokafka repeats one without end if its topic was deleted."""
+"""How long a commit to the group may take. aiokafka retries a commit forever if its topic was deleted."""
 
 END_NEWS_MS: Final = 2000
 """How often a topic that stays at its end is reported again. A report costs 100 µs and is valid for 10 s."""
@@ -75,8 +75,8 @@ def make_app(
 ) -> faust.App:
     """Return the app of one worker. It calls the functions in its event loop.
 
-    `next_offsets` returns the next offset of each assigned partition. `read` gets each fetch, with its topic and
-    partition. `failed` gets the error if reading is not permitted any more. A live worker lets brokers collect records
+    `next_offsets` returns the next offset of each assigned partition. `on_fetch` gets each fetch, with its topic and
+    partition. `on_error` gets the error if reading is no longer permitted. A live worker lets brokers collect records
     for up to `FETCH_WAIT_MS`.
     """
     app = faust.App(
@@ -95,11 +95,11 @@ def make_app(
         web_enabled=False,  # its server takes any number of connections: see `pipeline.runtime.web_server`
         autodiscover=False,
     )
-    connected = connection(settings)
+    connection_options = connection(settings)
 
     def new_consumer() -> AIOKafkaConsumer:
         return AIOKafkaConsumer(
-            **connected,
+            **connection_options,
             client_id="evidence-worker",
             group_id=settings.group,
             partition_assignment_strategy=[app.assignor],  # gives a worker the same partitions of all topics
@@ -150,7 +150,7 @@ class _Report:
     state: Any
 
 
-class _Thread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
+class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
     """The thread of the aiokafka consumer; positions are read and set in its event loop only."""
 
     def _create_worker_consumer(self, _transport: "Transport") -> AIOKafkaConsumer:
@@ -174,14 +174,14 @@ class _Thread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         """Commit the offsets to the group, each with `metadata`."""
         consumer = self._ensure_consumer()
         owned = consumer.assignment()
-        mine = {
+        owned_offsets = {
             TopicPartition(tp.topic, tp.partition): OffsetAndMetadata(offset, metadata)
             for tp, offset in offsets.items()
             if tp in owned
         }
-        if mine:
+        if owned_offsets:
             async with asyncio.timeout(COMMIT_S):
-                await consumer.commit(mine)
+                await consumer.commit(owned_offsets)
 
     async def _fetch_records(
         self,
@@ -210,7 +210,8 @@ class _Thread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         assignment = consumer._subscription.subscription.assignment  # noqa: SLF001
         if assignment is None or tp not in assignment.tps or tp not in self._reported:
             return None
-        state, last = assignment.state_value(tp), self._reported[tp]
+        state = assignment.state_value(tp)
+        last = self._reported[tp]
         if state is not last.state:  # assigned again and not sought yet: the batches may overlap or leave a gap
             self._seek(consumer, tp, last.next_offset)
             return None
@@ -235,8 +236,8 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
     Offsets are committed by `commit_for_tools` alone, not by Faust's timer.
     """
 
-    def _new_consumer_thread(self) -> _Thread:
-        return _Thread(self, loop=self.loop, beacon=self.beacon)
+    def _new_consumer_thread(self) -> _ConsumerThread:
+        return _ConsumerThread(self, loop=self.loop, beacon=self.beacon)
 
     async def seek_to_committed(self) -> Mapping[TP, int]:
         """Seek every assigned partition to its next offset according to the lake."""

@@ -13,8 +13,8 @@ from pipeline.runtime.kafka.group_offsets import committed_offsets, offsets_of_g
 from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
-_WAY_OUT: Final = "continue this lake with: evidence topics adopt"
-_LAKE: Final = "evidence-lake="
+_REMEDY: Final = "continue this lake with: evidence topics adopt"
+_LAKE_PREFIX: Final = "evidence-lake="
 
 
 def beginning(topic: str, state: TopicOffsets, partition: int) -> TopicState:
@@ -34,8 +34,8 @@ def partition_count(states: Mapping[str, TopicOffsets]) -> int:
     """Return the number of partitions of each topic; raises TopicsUnfit if they differ."""
     counts = {topic: state.partitions for topic, state in states.items()}
     if len(set(counts.values())) > 1:
-        each = ", ".join(f"{topic} {count}" for topic, count in counts.items())
-        raise TopicsUnfit(f"partition counts differ ({each}); give all three the same, then {_WAY_OUT}")
+        listing = ", ".join(f"{topic} {count}" for topic, count in counts.items())
+        raise TopicsUnfit(f"partition counts differ ({listing}); give all three the same, then {_REMEDY}")
     return next(iter(counts.values()))
 
 
@@ -49,33 +49,36 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
     if manifest.sealed:
         raise TopicsUnfit("the lake is sealed for a change of topics that has not finished; run: evidence topics adopt")
     partition_count(states)
-    for mark in manifest.topics.values():
-        state = states.get(mark.name)
+    for saved in manifest.topics.values():
+        state = states.get(saved.name)
         if state is None:
             raise TopicsUnfit(
-                f"the lake was filled from topic {mark.name}, which is not among {', '.join(states)}; "
-                f"set EVIDENCE_*_TOPIC to the lake's topics, or {_WAY_OUT}"
+                f"the lake was filled from topic {saved.name}, which is not among {', '.join(states)}; "
+                f"set EVIDENCE_*_TOPIC to the lake's topics, or {_REMEDY}"
             )
-        if not mark.is_topic(state.topic_id):
+        if not saved.is_topic(state.topic_id):
             raise TopicsUnfit(
-                f"topic {mark.name} was deleted and recreated, or is on another cluster (ID {state.topic_id}, the lake "
-                f"knows {mark.topic_id}); correct EVIDENCE_BOOTSTRAP_SERVERS, or {_WAY_OUT}"
+                f"topic {saved.name} was deleted and recreated, or is on another cluster (ID {state.topic_id}, the "
+                f"lake knows {saved.topic_id}); correct EVIDENCE_BOOTSTRAP_SERVERS, or {_REMEDY}"
             )
-        if state.partitions != mark.partitions:
+        if state.partitions != saved.partitions:
             raise TopicsUnfit(
-                f"topic {mark.name} has {state.partitions} partitions, the lake knows {mark.partitions}: "
-                f"units moved between partitions; {_WAY_OUT}"
+                f"topic {saved.name} has {state.partitions} partitions, the lake knows {saved.partitions}: "
+                f"units moved between partitions; {_REMEDY}"
             )
-        first, end = state.first[manifest.partition], state.end[manifest.partition]
-        if mark.next_offset < first:  # an offset beyond the end is found only by a fetch
-            raise lost_offsets(mark.name, manifest.partition, mark.next_offset, first, end)
+        first = state.first[manifest.partition]
+        end = state.end[manifest.partition]
+        if saved.next_offset < first:  # an offset beyond the end is found only by a fetch
+            raise lost_offsets(saved.name, manifest.partition, saved.next_offset, first, end)
 
 
 def adopt_ids(manifest: Manifest, states: Mapping[str, TopicOffsets]) -> Manifest:
-    """Return the manifest with the IDs of topics that had none before, so that the next one knows them."""
+    """Return the manifest with missing topic IDs filled in, so that the next manifest stores them."""
     topics = {
-        kind: mark.model_copy(update={"topic_id": states[mark.name].topic_id}) if mark.topic_id == NO_TOPIC_ID else mark
-        for kind, mark in manifest.topics.items()
+        kind: saved.model_copy(update={"topic_id": states[saved.name].topic_id})
+        if saved.topic_id == NO_TOPIC_ID
+        else saved
+        for kind, saved in manifest.topics.items()
     }
     return manifest.model_copy(update={"topics": topics})
 
@@ -83,17 +86,17 @@ def adopt_ids(manifest: Manifest, states: Mapping[str, TopicOffsets]) -> Manifes
 def lost_offsets(topic: str, partition: int, next_offset: int, first: int, end: int) -> OffsetsLost:
     """Return the error for a next offset that the topic does not have."""
     if next_offset < first:
-        why = "the records between were deleted unread (retention, or delete-records)"
+        cause = "the records between were deleted unread (retention, or delete-records)"
     else:
-        why = f"the topic was cut short by {next_offset - end} records"
+        cause = f"the topic was cut short by {next_offset - end} records"
     return OffsetsLost(
-        f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {why}; {_WAY_OUT}"
+        f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {cause}; {_REMEDY}"
     )
 
 
 def lake_mark(lake_id: str) -> str:
     """Return the metadata that names the lake in each commit to the group."""
-    return _LAKE + lake_id
+    return _LAKE_PREFIX + lake_id
 
 
 def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
@@ -104,10 +107,10 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
     """
     commits = committed_offsets(settings, settings.group, dict.fromkeys(settings.topics, partitions))
     marks = {commit.metadata for commit in commits}
-    others = {mark.removeprefix(_LAKE) for mark in marks if mark.startswith(_LAKE)} - {lake_id}
-    if others:
+    other_lakes = {mark.removeprefix(_LAKE_PREFIX) for mark in marks if mark.startswith(_LAKE_PREFIX)} - {lake_id}
+    if other_lakes:
         raise WrongLake(
-            f"the group {settings.group} belongs to lake {min(others)}, but {settings.lake} is lake {lake_id}; "
+            f"the group {settings.group} belongs to lake {min(other_lakes)}, but {settings.lake} is lake {lake_id}; "
             "set EVIDENCE_LAKE to the lake of this group, or EVIDENCE_GROUP to a new group for this lake"
         )
 
@@ -118,6 +121,6 @@ def committed_topics(settings: Settings, groups: Iterable[str], partitions: Mapp
     `partitions` has the partition count of each topic of interest. Runs an event loop of its own.
     """
     return {
-        group: {commit.topic for commit in commits if not commit.metadata.startswith(_LAKE)}
+        group: {commit.topic for commit in commits if not commit.metadata.startswith(_LAKE_PREFIX)}
         for group, commits in offsets_of_groups(settings, groups, partitions).items()
     }

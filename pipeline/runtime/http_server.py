@@ -14,7 +14,7 @@ from aiohttp.typedefs import Handler
 log = logging.getLogger(__name__)
 
 _BACKLOG: Final = 64  # connections accepted in one turn of the event loop
-_LONGEST_HEADER: Final = 64 * 1024  # bytes; the cookies of login proxies exceed aiohttp's 8 KB
+_MAX_HEADER_BYTES: Final = 64 * 1024  # bytes; the cookies of login proxies exceed aiohttp's 8 KB
 
 _PROTOCOL_LOG: Final = logging.getLogger(f"{__name__}.protocol")
 _PROTOCOL_LOG.disabled = True  # aiohttp logs each malformed request with its text, which may have a unit ID
@@ -24,13 +24,13 @@ class HttpServer:
     """Answers one request per connection."""
 
     def __init__(self, app: web.Application, *, most_connections: int, seconds: float) -> None:
-        """Give each client `seconds` to send its request, and again to read the response."""
+        """Give each client `timeout_s` to send its request, and the same again to read the response."""
         app.middlewares.insert(0, self._handle)
         self._runner = web.AppRunner(
-            app, access_log=None, logger=_PROTOCOL_LOG, shutdown_timeout=1, max_field_size=_LONGEST_HEADER
+            app, access_log=None, logger=_PROTOCOL_LOG, shutdown_timeout=1, max_field_size=_MAX_HEADER_BYTES
         )
-        self._most_connections = most_connections
-        self._seconds = seconds
+        self._max_connections = most_connections
+        self._timeout_s = seconds
         self._server: asyncio.Server | None = None
         self._deadlines: dict[asyncio.Transport, asyncio.TimerHandle] = {}
         """By connection, oldest first; cancelled while its request is handled."""
@@ -61,12 +61,12 @@ class HttpServer:
 
         for closed in [other for other in self._deadlines if not _is_open(other)]:
             self._drop(closed)
-        if len(self._deadlines) <= self._most_connections:
+        if len(self._deadlines) <= self._max_connections:
             return
         self._drop(next(other for other, deadline in self._deadlines.items() if not deadline.cancelled()))
         if not self._has_warned:
             self._has_warned = True
-            log.warning("the web server has more than %d connections; it closes the oldest", self._most_connections)
+            log.warning("the web server has more than %d connections; it closes the oldest", self._max_connections)
 
     @web.middleware
     async def _handle(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -88,7 +88,7 @@ class HttpServer:
         return response
 
     def _set_deadline(self, transport: asyncio.Transport) -> None:
-        self._deadlines[transport] = asyncio.get_running_loop().call_later(self._seconds, self._drop, transport)
+        self._deadlines[transport] = asyncio.get_running_loop().call_later(self._timeout_s, self._drop, transport)
 
     def _drop(self, transport: asyncio.Transport) -> None:
         self._deadlines.pop(transport).cancel()

@@ -1,7 +1,7 @@
 """Writes log lines to stderr, as text or as JSON, without passwords and with few tracebacks.
 
-A traceback is for a bug of this software. Faust and aiokafka also log one for each lost connection; except at level
-DEBUG, those become one line.
+Tracebacks are reserved for bugs in this software. Faust and aiokafka also log a traceback for each lost connection,
+which is shortened to one line, except at level DEBUG.
 """
 
 import json
@@ -23,20 +23,22 @@ LIBRARIES: Final = ("faust", "mode", "aiokafka", "asyncio")
 OURS: Final = ("contracts", "sinks", "unit_metrics", "signals", "pipeline")
 
 _SASL_BYTES: Final = r"""(?<=sasl_auth_bytes=)b(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
-"""What aiokafka sends to authenticate, in its DEBUG lines: a password, or what one can be guessed from."""
+"""Matches the SASL payload in aiokafka's DEBUG lines, which contains a password or allows guessing it."""
 
 
 def configure(settings: Settings) -> None:
     """Send all log lines to stderr, in the format and from the level of the settings."""
-    hidden = _secrets(settings.kafka_sasl_password, settings.kafka_ssl_key_password, settings.schema_registry_password)
+    secret_pattern = _compile_secrets(
+        settings.kafka_sasl_password, settings.kafka_ssl_key_password, settings.schema_registry_password
+    )
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_Formatter(hidden, as_json=settings.log_format == "json"))
+    handler.setFormatter(_Formatter(secret_pattern, as_json=settings.log_format == "json"))
     logging.basicConfig(level=settings.log_level, handlers=[handler], force=True)
     for name in CHATTY:
         logging.getLogger(name).setLevel(logging.WARNING if settings.log_level == "INFO" else logging.NOTSET)
 
 
-def _secrets(*secrets: SecretStr | None) -> re.Pattern[str]:
+def _compile_secrets(*secrets: SecretStr | None) -> re.Pattern[str]:
     """Return a pattern of the secrets, as text and as Python prints text and bytes."""
     values = [secret.get_secret_value() for secret in secrets if secret is not None]
     forms = {form for value in values for form in (value, repr(value)[1:-1], repr(value.encode())[2:-1]) if form}
@@ -46,14 +48,15 @@ def _secrets(*secrets: SecretStr | None) -> re.Pattern[str]:
 class _Formatter(logging.Formatter):
     """Writes `time LEVEL message`, with the error behind it or its traceback below; or one JSON object in one line."""
 
-    def __init__(self, hidden: re.Pattern[str], *, as_json: bool) -> None:
+    def __init__(self, secret_pattern: re.Pattern[str], *, as_json: bool) -> None:
         super().__init__()
-        self._hidden = hidden
+        self._secret_pattern = secret_pattern
         self._as_json = as_json
 
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        message, error = self._hidden.sub("***", record.getMessage()), self._hidden.sub("***", self._error(record))
+        message = self._secret_pattern.sub("***", record.getMessage())
+        error = self._secret_pattern.sub("***", self._format_error(record))
         if self._as_json:
             body = {"time": time, "level": record.levelname.lower(), "logger": record.name, "message": message}
             return json.dumps(body | ({"exception": error} if error else {}))
@@ -61,14 +64,15 @@ class _Formatter(logging.Formatter):
         separator = "\n" if "\n" in error else ": "
         return f"{line}{separator}{error}" if error else line
 
-    def _error(self, record: logging.LogRecord) -> str:
+    def _format_error(self, record: logging.LogRecord) -> str:
         """Return the exception in one line or with its traceback; empty if there is none."""
         if not record.exc_info or record.exc_info[1] is None:
             return ""
         error = record.exc_info[1]
         if not _is_lost_connection(record, error):
             return self.formatException(record.exc_info)
-        name, text = type(error).__name__, str(error)
+        name = type(error).__name__
+        text = str(error)
         return text if text.startswith(name) else f"{name}: {text}".removesuffix(": ")  # aiokafka's begin with it
 
 

@@ -20,7 +20,7 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Definition(NamedTuple):
-    """What a metric is. Its name ends in the base unit."""
+    """The type, labels and help text of a Prometheus metric. A metric's name ends in its base unit."""
 
     kind: Literal["counter", "gauge", "histogram"]
     labels: tuple[str, ...]
@@ -33,7 +33,7 @@ Sample = tuple[str, list[str], float]
 
 @dataclass(eq=False)
 class Monitor(Collector):
-    """The metrics and the health of a process, which it is asked for at each request."""
+    """Serves the metrics and health of a process, calling `samples` or `why_not_live` for each request."""
 
     definitions: Mapping[str, Definition]
     samples: Callable[[], Iterable[Sample]]

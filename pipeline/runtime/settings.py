@@ -37,13 +37,16 @@ _UNITS: Final = {"": 1, "B": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "KIB": 2*
 _SIZE: Final = re.compile(r"(\d+)\s*([KMG]i?B|B)?", re.IGNORECASE | re.ASCII)
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,245}", re.ASCII)  # Kafka's 249 less ".dlq"
 _BROKER: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
-_GREATEST_PORT: Final = 65_535
+_MAX_PORT: Final = 65_535
 
 LONGEST_SESSION: Final = 90_000_000
-"""µs; that is how long requests may take, and one to join the group may wait for members that have died."""
+"""The longest session timeout, in µs.
+
+It equals the request timeout, because a request to join the group may wait for dead members to time out.
+"""
 
 
-def _size(value: object) -> object:
+def _parse_size(value: object) -> object:
     if not isinstance(value, str):
         return value
     match = _SIZE.fullmatch(value.strip())
@@ -52,42 +55,42 @@ def _size(value: object) -> object:
     return int(match[1]) * _UNITS[(match[2] or "").upper()]
 
 
-def _topic(value: str) -> str:
+def _validate_topic(value: str) -> str:
     if _TOPIC.fullmatch(value) is None or value in {".", ".."}:
         raise ValueError("not a topic name; use at most 245 letters, digits, dots, underscores and hyphens")
     return value
 
 
-def _session(value: int) -> int:
+def _validate_session(value: int) -> int:
     if value > LONGEST_SESSION:
         raise ValueError("partitions of a dead worker would wait that long; set at most 90s")
     return value
 
 
-def _brokers(value: str) -> str:
+def _parse_brokers(value: str) -> str:
     brokers = [part.strip() for part in value.split(",")]
     for broker in brokers:
         match = _BROKER.fullmatch(broker)
-        if match is None or not 0 < int(match[2]) <= _GREATEST_PORT:
+        if match is None or not 0 < int(match[2]) <= _MAX_PORT:
             raise ValueError("not a list of brokers; write host:port, or host:port,host:port")
     return ",".join(brokers)
 
 
-def _trace_url(value: str) -> str:
+def _validate_trace_url(value: str) -> str:
     if not value.startswith(("https://", "http://")) or "{traceId}" not in value:
         raise ValueError("not the address of a trace; write https://traces.example.com/trace/{traceId}")
     return value
 
 
-def _registry_url(value: str) -> str:
+def _validate_registry_url(value: str) -> str:
     if not value.startswith(("https://", "http://")) or "@" in value:
         raise ValueError(f"write https://host:port; credentials go into {PREFIX}SCHEMA_REGISTRY_USERNAME and _PASSWORD")
     return value
 
 
-Size = Annotated[int, BeforeValidator(_size), Field(gt=0)]
-TopicName = Annotated[str, AfterValidator(_topic)]
-Session = Annotated[Duration, Field(gt=0), AfterValidator(_session)]
+Size = Annotated[int, BeforeValidator(_parse_size), Field(gt=0)]
+TopicName = Annotated[str, AfterValidator(_validate_topic)]
+Session = Annotated[Duration, Field(gt=0), AfterValidator(_validate_session)]
 Lake = Annotated[str, BeforeValidator(os.fspath)]
 PositiveDuration = Annotated[Duration, Field(gt=0)]
 
@@ -97,7 +100,7 @@ def _setting(default: object, meaning: str, **limits: Any) -> Any:  # noqa: ANN4
     return Field(default=default, description=meaning, **limits)
 
 
-def _close_interval(others: dict[str, Any]) -> Any:  # noqa: ANN401 - text, which becomes a duration
+def _default_close_interval(others: dict[str, Any]) -> Any:  # noqa: ANN401 - text, which becomes a duration
     return "1h" if is_bucket(others.get("lake", "")) else "5m"
 
 
@@ -106,7 +109,7 @@ class Settings(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True, validate_default=True)
 
-    bootstrap_servers: Annotated[str, AfterValidator(_brokers)] = _setting(
+    bootstrap_servers: Annotated[str, AfterValidator(_parse_brokers)] = _setting(
         "localhost:9092", "Bootstrap brokers, as host:port,host:port"
     )
     lake: Lake = _setting(
@@ -125,7 +128,7 @@ class Settings(BaseModel):
     session_timeout: Session = _setting("15s", "How long a worker without heartbeats keeps its partitions")
     checkpoint_interval: PositiveDuration = _setting("60s", "How long an event may wait in memory for a checkpoint")
     close_interval: PositiveDuration = Field(
-        default_factory=_close_interval,
+        default_factory=_default_close_interval,
         description="How often windows are closed; the default for a bucket is `1h`",
     )
     compact_interval: Duration = _setting(
@@ -157,7 +160,7 @@ class Settings(BaseModel):
         "true", "Copy misplaced records to their right partition; if false, they become dead letters"
     )
 
-    trace_url: Annotated[str, AfterValidator(_trace_url)] | None = _setting(
+    trace_url: Annotated[str, AfterValidator(_validate_trace_url)] | None = _setting(
         None, "URL template for links to traces, such as `https://traces.example.com/trace/{traceId}`"
     )
 
@@ -171,7 +174,7 @@ class Settings(BaseModel):
         6066,
         "Port of the worker's web server; 0 disables it. A relay's default is 6065, the responder's 6064",
         ge=0,
-        le=_GREATEST_PORT,
+        le=_MAX_PORT,
     )
     log_level: Annotated[Literal["DEBUG", "INFO", "WARNING", "ERROR"], BeforeValidator(str.upper)] = _setting(
         "INFO", "Minimum log level"
@@ -206,7 +209,7 @@ class Settings(BaseModel):
     kafka_ssl_key: Path | None = _setting(None, "PEM file with the client's private key")
     kafka_ssl_key_password: SecretStr | None = _setting(None, "Password of that key")
 
-    schema_registry_url: Annotated[str, AfterValidator(_registry_url)] | None = _setting(
+    schema_registry_url: Annotated[str, AfterValidator(_validate_registry_url)] | None = _setting(
         None, "URL of the schema registry of Avro and Protobuf sources, without credentials"
     )
     schema_registry_username: str | None = _setting(None, "User name or API key for the registry")
@@ -217,24 +220,24 @@ class Settings(BaseModel):
     schema_registry_ssl_key_password: SecretStr | None = _setting(None, "Password of that key")
 
     @model_validator(mode="after")
-    def _go_together(self) -> Self:
+    def _check_consistency(self) -> Self:
         if len(set(self.topics)) < len(self.topics):
             raise ValueError(f"{PREFIX}EXPOSURES_TOPIC, _OUTCOMES_TOPIC and _GUARDRAILS_TOPIC must be three topics")
-        by_token = self.kafka_sasl_mechanism == "OAUTHBEARER"
+        uses_tokens = self.kafka_sasl_mechanism == "OAUTHBEARER"
         sources = sum(map(bool, (self.kafka_msk_region, self.kafka_token_url, self.kafka_token_command)))
-        if by_token and sources != 1:
+        if uses_tokens and sources != 1:
             raise ValueError(
                 "EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER takes tokens from one place; "
                 "set EVIDENCE_KAFKA_MSK_REGION, EVIDENCE_KAFKA_TOKEN_URL or EVIDENCE_KAFKA_TOKEN_COMMAND"
             )
-        if not by_token and (sources or self.kafka_token_scope or self.kafka_token_extensions):
+        if not uses_tokens and (sources or self.kafka_token_scope or self.kafka_token_extensions):
             raise ValueError(
                 "tokens need EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER; set it, or remove the settings of tokens"
             )
         protocol = f"{PREFIX}KAFKA_SECURITY_PROTOCOL={self.kafka_security_protocol}"
         authenticated = self.kafka_security_protocol.startswith("SASL_")
         for name in ("kafka_sasl_mechanism", "kafka_sasl_username", "kafka_sasl_password"):
-            if getattr(self, name) is None and authenticated and (not by_token or self.kafka_token_url):
+            if getattr(self, name) is None and authenticated and (not uses_tokens or self.kafka_token_url):
                 raise ValueError(f"{protocol} needs {PREFIX}{name.upper()}; set it")
             if getattr(self, name) is not None and not authenticated:
                 raise ValueError(f"{protocol} does not use {PREFIX}{name.upper()}; set SASL_SSL or remove it")
@@ -249,9 +252,13 @@ class Settings(BaseModel):
         """Return what is wrong if rows would be deleted before the windows of these contracts have closed."""
         longest = max(contracts, key=lambda contract: contract.window_us, default=None)
         for name in ("keep_events", "keep_facts"):
-            span = getattr(self, name)
+            retention = getattr(self, name)
             # A day on top, since the last row of a day is deleted with the first one.
-            if span is not None and longest and span < (needed := longest.window_us + self.allowed_lateness + DAY):
+            if (
+                retention is not None
+                and longest
+                and retention < (needed := longest.window_us + self.allowed_lateness + DAY)
+            ):
                 return (
                     f"{PREFIX}{name.upper()} is too short for the flag {longest.flag_key}: rows would be deleted "
                     f"before its metric windows have closed; set at least {-(-needed // DAY)}d"
@@ -286,7 +293,7 @@ class Settings(BaseModel):
 
         Raises KafkaUnavailable if the brokers want a token, and there is none.
         """
-        named: dict[str, Any] = {
+        options: dict[str, Any] = {
             "bootstrap.servers": self.bootstrap_servers,
             "allow.auto.create.topics": "false",  # brokers would give them one partition
             "security.protocol": self.kafka_security_protocol,
@@ -301,8 +308,8 @@ class Settings(BaseModel):
         if self.kafka_sasl_mechanism == "OAUTHBEARER":
             tokens = self.tokens()
             tokens.current()  # its error names the cause; the client would wait 10 s and give none
-            named |= {"sasl.username": None, "sasl.password": None, "oauth_cb": tokens.for_librdkafka}
-        return {name: value for name, value in named.items() if value is not None}
+            options |= {"sasl.username": None, "sasl.password": None, "oauth_cb": tokens.for_librdkafka}
+        return {name: value for name, value in options.items() if value is not None}
 
 
 class SettingRow(NamedTuple):
@@ -326,22 +333,24 @@ def load(**overrides: object) -> Settings:
     Raises SettingsError for unknown names and wrong values.
     """
     known = [row.name for row in describe()]
-    found = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
-    for name in sorted(found.keys() - known):
-        near = difflib.get_close_matches(name, known, n=1)
-        hint = f"did you mean {near[0]}?" if near else f"the known ones are {', '.join(known)}"
+    variables = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
+    for name in sorted(variables.keys() - known):
+        suggestions = difflib.get_close_matches(name, known, n=1)
+        hint = f"did you mean {suggestions[0]}?" if suggestions else f"the known ones are {', '.join(known)}"
         raise SettingsError(f"{name} is not a setting; {hint}")
-    arguments: dict[str, object] = {name.removeprefix(PREFIX).lower(): value for name, value in found.items() if value}
+    arguments: dict[str, object] = {
+        name.removeprefix(PREFIX).lower(): value for name, value in variables.items() if value
+    }
     arguments |= {name: value for name, value in overrides.items() if value is not None}
     try:
         return Settings.model_validate(arguments)
     except ValidationError as error:
-        # a default that depends on a wrong value is a fault of its own to pydantic, but says nothing new
+        # pydantic also reports each default that depends on an invalid value, which adds no information.
         faults = [fault for fault in error.errors() if fault["type"] != "default_factory_not_called"]
-        raise SettingsError("; ".join(_line(fault, arguments) for fault in faults)) from None
+        raise SettingsError("; ".join(_format_error(fault, arguments) for fault in faults)) from None
 
 
-def _line(fault: Any, arguments: dict[str, object]) -> str:  # noqa: ANN401  # pydantic's ErrorDetails
+def _format_error(fault: Any, arguments: dict[str, object]) -> str:  # noqa: ANN401  # pydantic's ErrorDetails
     problem = str(fault["msg"]).removeprefix("Value error, ")
     if not fault["loc"]:
         return problem

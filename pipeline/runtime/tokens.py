@@ -58,7 +58,7 @@ class Token:
 
 
 class Tokens:
-    """The current token of a source, as both clients ask for it. Threads may share it."""
+    """Caches and renews the token of a source, for both Kafka client libraries. Thread-safe."""
 
     def __init__(
         self, fetch: Callable[[], Token], extensions: Mapping[str, str] = {}, clock: Callable[[], float] = time.time
@@ -125,9 +125,9 @@ def _from_iam(region: str) -> Token:
     try:
         value, expires_ms = MSKAuthTokenProvider.generate_auth_token(region)
     except Exception as error:  # noqa: BLE001 - whatever the AWS SDK raises; an AttributeError if it finds nothing
-        why = "no credentials found" if isinstance(error, AttributeError) else _line(str(error))
+        cause = "no credentials found" if isinstance(error, AttributeError) else _last_line(str(error))
         raise KafkaUnavailable(
-            f"no token for Amazon MSK in {region} ({why}); give this process a role, or set AWS_PROFILE or "
+            f"no token for Amazon MSK in {region} ({cause}); give this process a role, or set AWS_PROFILE or "
             "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
         ) from None
     return Token(value, expires_ms / 1_000)
@@ -135,7 +135,7 @@ def _from_iam(region: str) -> Token:
 
 def _from_command(command: str) -> Token:
     try:
-        ended = subprocess.run(  # noqa: S603 - the operator's own command
+        process = subprocess.run(  # noqa: S603 - the operator's own command
             shlex.split(command),
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -143,14 +143,14 @@ def _from_command(command: str) -> Token:
             timeout=TOKEN_TIMEOUT_S,
             check=False,
         )
-        if ended.returncode == 0:
-            return _token(ended.stdout)
-        why = f"it ends with exit code {ended.returncode}: {_line(ended.stderr) or 'it says nothing'}"
+        if process.returncode == 0:
+            return _parse_token(process.stdout)
+        cause = f"it ends with exit code {process.returncode}: {_last_line(process.stderr) or 'it says nothing'}"
     except subprocess.TimeoutExpired:
-        why = f"it takes more than {TOKEN_TIMEOUT_S:.0f} s"
+        cause = f"it takes more than {TOKEN_TIMEOUT_S:.0f} s"
     except (OSError, ValueError) as error:
-        why = _line(error.strerror or "") if isinstance(error, OSError) else str(error)
-    raise KafkaUnavailable(f"no token from EVIDENCE_KAFKA_TOKEN_COMMAND ({why}); correct it, and try it in a shell")
+        cause = _last_line(error.strerror or "") if isinstance(error, OSError) else str(error)
+    raise KafkaUnavailable(f"no token from EVIDENCE_KAFKA_TOKEN_COMMAND ({cause}); correct it, and try it in a shell")
 
 
 def _from_provider(source: TokenSource) -> Token:
@@ -161,30 +161,32 @@ def _from_provider(source: TokenSource) -> Token:
     try:
         request = Request(url, urlencode(grant).encode(), login)  # noqa: S310 - the settings check it
         with urlopen(request, timeout=TOKEN_TIMEOUT_S) as answer:  # noqa: S310
-            return _token(answer.read().decode())
+            return _parse_token(answer.read().decode())
     except HTTPError as error:
-        why = f"it answers {error.code}: {_refusal(error.read())}"
+        cause = f"it answers {error.code}: {_refusal_reason(error.read())}"
     except (OSError, HTTPException, ValueError) as error:
-        why = _line(str(error.reason if isinstance(error, URLError) else error))
+        cause = _last_line(str(error.reason if isinstance(error, URLError) else error))
     raise KafkaUnavailable(
-        f"no token from {url} ({why}); correct EVIDENCE_KAFKA_TOKEN_URL, _TOKEN_SCOPE, _SASL_USERNAME or _SASL_PASSWORD"
+        f"no token from {url} ({cause}); "
+        "correct EVIDENCE_KAFKA_TOKEN_URL, _TOKEN_SCOPE, _SASL_USERNAME or _SASL_PASSWORD"
     )
 
 
-def _token(text: str) -> Token:
-    """Return the token in an answer of a token endpoint, or one that stands alone; ValueError without one."""
+def _parse_token(text: str) -> Token:
+    """Parse a token endpoint's JSON response, or a bare token. Raises ValueError if there is no token."""
     text = text.strip()
-    life = None
+    lifetime_s = None
     if text.startswith("{"):
         answer = json.loads(text)
-        text, life = str(answer.get("access_token") or ""), answer.get("expires_in")
+        text = str(answer.get("access_token") or "")
+        lifetime_s = answer.get("expires_in")
     if not text or not text.isascii() or any(part.isspace() for part in text):
         raise ValueError("there is no token in its output")
-    return Token(text, _expiry(text) if life is None else time.time() + float(life))
+    return Token(text, _expiry(text) if lifetime_s is None else time.time() + float(lifetime_s))
 
 
 def _expiry(token: str) -> float:
-    """Return when a JSON Web Token expires; of any other token this is not known."""
+    """Return when a JSON Web Token expires. Any other token is assumed to last `UNKNOWN_LIFE_S`."""
     try:
         body = token.split(".")[1]
         return float(json.loads(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)))["exp"])
@@ -192,15 +194,15 @@ def _expiry(token: str) -> float:
         return time.time() + UNKNOWN_LIFE_S
 
 
-def _refusal(body: bytes) -> str:
+def _refusal_reason(body: bytes) -> str:
     try:
         answer = json.loads(body)
-        return _line(str(answer.get("error_description") or answer["error"]))
+        return _last_line(str(answer.get("error_description") or answer["error"]))
     except (AttributeError, KeyError, ValueError):
         return "no reason given"
 
 
-def _line(text: str) -> str:
-    """Return the last line of a message: that of a traceback has the reason."""
+def _last_line(text: str) -> str:
+    """Return the last line of a message, which in a traceback has the reason."""
     lines = text.strip().splitlines()
     return lines[-1].strip()[:300] if lines else ""

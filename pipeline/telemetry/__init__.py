@@ -1,1 +1,1 @@
-"""Metrics, health and logs of a worker."""
+"""A worker's Prometheus metrics and health checks. Start at `metrics.py`."""

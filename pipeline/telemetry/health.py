@@ -23,7 +23,7 @@ SLOW: Final = 30_000_000
 """µs. Taking over all partitions takes a second, in a bucket a few."""
 
 _OVERDUE_INTERVALS: Final = 5
-_LEAST_OVERDUE: Final = 10_000_000  # µs; closing windows and slow disks take seconds, however short the interval is
+_MIN_OVERDUE: Final = 10_000_000  # µs; closing windows and slow disks take seconds, however short the interval is
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,10 +33,9 @@ class WorkerState:
     now: int
     mono: int
     checkpoint_interval: int
-    """The setting."""
     partitions: Sequence["OwnedPartition"]
     assigned: bool
-    """Whether Kafka has assigned its partitions; there may be none for it."""
+    """Whether Kafka has sent this worker an assignment, which may be empty."""
     taking_over_for: int
     """How long it has been taking over partitions that Kafka assigned; 0 if it is not."""
     full: bool
@@ -44,7 +43,7 @@ class WorkerState:
     unacknowledged_for: int
     """How long the oldest dead letter or copy has waited for a broker to accept it."""
     unacknowledged_why: str
-    """Why they wait; empty if none does."""
+    """Why dead letters or copies are waiting; empty if none are."""
     topic_partitions: int
     """Partitions of each topic."""
     outdated_flag_files: int
@@ -52,7 +51,7 @@ class WorkerState:
     invalid_flag_files: Sequence[str]
     """Paths of flag files of this worker that are not used, because something is wrong in them."""
     disk: tuple[int, int] | None
-    """Free and all bytes of the lake's disk; None if that is not known."""
+    """Free and total bytes of the lake's disk; None if unknown."""
     rule_lags: Mapping[tuple[str, Rules], int] = field(default_factory=dict)
     """How far rollback rules are behind the clock, by flag and kind; empty unless this worker evaluates them."""
 
@@ -67,7 +66,7 @@ class DiskSpace:
         self._bytes: tuple[int, int] | None = None
 
     def measured(self) -> tuple[int, int] | None:
-        """Return free and all bytes as last measured, None if that is not known; and measure again."""
+        """Start a new measurement, and return the last known free and total bytes, if any."""
         if self._lake is not None and (self._measuring is None or self._measuring.done()):
             self._measuring = asyncio.ensure_future(self._measure(self._lake))
         return self._bytes
@@ -95,7 +94,7 @@ class NotReady:
 
 def overdue_after(checkpoint_interval: int) -> int:
     """Return how long records may wait for their checkpoint, in µs."""
-    return max(_OVERDUE_INTERVALS * checkpoint_interval, _LEAST_OVERDUE)
+    return max(_OVERDUE_INTERVALS * checkpoint_interval, _MIN_OVERDUE)
 
 
 def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
@@ -107,10 +106,11 @@ def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
     elif not worker.assigned:
         yield NotReady("unassigned", None, "Kafka has assigned no partitions yet; check that the brokers are up")
     for owned in worker.partitions:
-        number, waiting = owned.partition.number, owned.waiting_for(worker.mono)
+        number = owned.partition.number
+        waiting = owned.waiting_for(worker.mono)
         if waiting > overdue_after(worker.checkpoint_interval):
-            why = owned.trouble or worker.unacknowledged_why or "its checkpoint takes long; see the worker's log"
-            message = f"partition {number}: nothing was written to the lake for {waiting // 1_000_000} s: {why}"
+            cause = owned.trouble or worker.unacknowledged_why or "its checkpoint takes long; see the worker's log"
+            message = f"partition {number}: nothing was written to the lake for {waiting // 1_000_000} s: {cause}"
             yield NotReady("not_durable", number, message)
         for topic, fetches in owned.fetches.items():
             silence = worker.mono - fetches.fetched_at

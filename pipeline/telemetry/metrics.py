@@ -119,14 +119,14 @@ METRICS: Final[Mapping[str, Definition]] = {
 OTHER: Final = "other"
 """Stands for names from records that no flag file has: each value of a label costs Prometheus memory."""
 
-_MOST_FIELDS: Final = 500
+_MAX_ODD_FIELD_SERIES: Final = 500
 """Odd fields that have series of their own; their names and those of events come from records, too."""
 
 _BUCKETS: Final = {
     "evidence_checkpoint_duration_seconds": (0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300),
     "evidence_checkpoint_size_bytes": tuple(float(1 << bits) for bits in range(12, 34, 3)),
 }
-_MICRO: Final = 1_000_000
+_US_PER_SECOND: Final = 1_000_000
 
 
 class Metrics(Collector):
@@ -186,7 +186,7 @@ class Metrics(Collector):
         with self._signals_lock:
             raised, ended = self._signals.get(labels, (0, 0))
             # An event that came late may raise a signal whose time is before the end of the last one.
-            since = signal.time if signal.ended is not None else max(signal.time, ended + _MICRO)
+            since = signal.time if signal.ended is not None else max(signal.time, ended + _US_PER_SECOND)
             self._signals = self._signals | {labels: (max(raised, since), max(ended, signal.ended or 0))}
 
     def use(self, contracts: ContractBook) -> None:
@@ -196,7 +196,8 @@ class Metrics(Collector):
     def dead_letter(self, headers: Iterable[tuple[str, bytes | None]]) -> None:
         """Count a dead letter that a broker accepted, by its headers."""
         names = {name: (value or b"").decode() for name, value in headers if name.startswith("evidence.dlq.")}
-        flag, variation = names.get("evidence.dlq.flag", OTHER), names.get("evidence.dlq.variation", OTHER)
+        flag = names.get("evidence.dlq.flag", OTHER)
+        variation = names.get("evidence.dlq.variation", OTHER)
         variations = self._variations.get(flag)
         labels = (OTHER, OTHER) if variations is None else (flag, variation if variation in variations else OTHER)
         self.count("evidence_dead_letters_total", *labels, names["evidence.dlq.reason"])
@@ -206,7 +207,7 @@ class Metrics(Collector):
         for partitioner, count in unsaved.misplaced.items():
             self.count("evidence_misplaced_total", partitioner, by=count)
         for (flag, event, name), count in unsaved.odd_fields.items():
-            if len(self._named_fields) < _MOST_FIELDS:
+            if len(self._named_fields) < _MAX_ODD_FIELD_SERIES:
                 self._named_fields.add((flag, event, name))
             known = (flag, event, name) in self._named_fields
             self.count("evidence_odd_fields_total", flag, *((event, name) if known else (OTHER, OTHER)), by=count)
@@ -215,7 +216,7 @@ class Metrics(Collector):
             self.count("evidence_unjoined_total", reason, by=after - before)
         kind = "plain" if now.closed_through == base.closed_through else "close"
         self._duration.labels(kind).observe(seconds)
-        self._size.labels(kind).observe(_written(base, now))
+        self._size.labels(kind).observe(_bytes_written(base, now))
 
     def published(self, facts: pa.Table) -> None:
         """Count the facts of a close."""
@@ -257,45 +258,50 @@ class Metrics(Collector):
             assigned_partitions=len(worker.partitions),
             topic_partitions=worker.topic_partitions,
             outdated_flag_files=worker.outdated_flag_files,
-            unacknowledged_seconds=worker.unacknowledged_for / _MICRO,
+            unacknowledged_seconds=worker.unacknowledged_for / _US_PER_SECOND,
             lake_free_bytes=free,
             lake_size_bytes=size,
         )
         for file in worker.invalid_flag_files:
             add((file,), invalid_flag_files=1)
         for flag_and_rules, lag in worker.rule_lags.items():
-            add(flag_and_rules, rules_lag_seconds=lag / _MICRO)
+            add(flag_and_rules, rules_lag_seconds=lag / _US_PER_SECOND)
         for owned in worker.partitions:
-            number, base, unsaved = str(owned.partition.number), owned.base, owned.partition.unsaved
-            watermark, closed = owned.partition.advance(worker.mono), base.closed_through
+            number = str(owned.partition.number)
+            base = owned.base
+            unsaved = owned.partition.unsaved
+            watermark = owned.partition.advance(worker.mono)
+            closed = base.closed_through
             add(
                 (number,),
-                watermark_lag_seconds=None if watermark is None else (now - watermark) / _MICRO,
-                closed_through_timestamp_seconds=None if closed is None else closed / _MICRO,
+                watermark_lag_seconds=None if watermark is None else (now - watermark) / _US_PER_SECOND,
+                closed_through_timestamp_seconds=None if closed is None else closed / _US_PER_SECOND,
                 open_events=base.open_events + unsaved.rows,
                 state_bytes=sum(file.size for file in (*base.segments, *base.residue)),
                 buffered_bytes=unsaved.size,
-                checkpoint_age_seconds=owned.waiting_for(worker.mono) / _MICRO,
+                checkpoint_age_seconds=owned.waiting_for(worker.mono) / _US_PER_SECOND,
             )
             for topic in base.topics.values():
-                next_offset, fetches = owned.partition.next_offsets[topic.name], owned.fetches[topic.name]
-                unread, record_time = max(fetches.end - next_offset, 0), fetches.record_time
+                next_offset = owned.partition.next_offsets[topic.name]
+                fetches = owned.fetches[topic.name]
+                unread = max(fetches.end - next_offset, 0)
+                record_time = fetches.record_time
                 add(
                     (topic.name, number),
                     lag_records=unread,
-                    lag_seconds=max(now - record_time, 0) / _MICRO if unread and record_time is not None else 0,
+                    lag_seconds=max(now - record_time, 0) / _US_PER_SECOND if unread and record_time is not None else 0,
                     uncommitted_records=max(next_offset - topic.next_offset, 0),
                 )
         for labels, (raised, ended) in [*self._signals.items()]:  # a thread may add one
             add(
                 labels,
-                rollback_signal_timestamp_seconds=raised / _MICRO,
-                rollback_signal_end_timestamp_seconds=ended / _MICRO if ended <= now else 0,
+                rollback_signal_timestamp_seconds=raised / _US_PER_SECOND,
+                rollback_signal_end_timestamp_seconds=ended / _US_PER_SECOND if ended <= now else 0,
             )
         yield from cast("Iterable[Metric]", families.values())
 
 
-def _written(base: Manifest, now: Manifest) -> int:
+def _bytes_written(base: Manifest, now: Manifest) -> int:
     """Return the bytes of the files that are new in `now`."""
     live = base.live()
     new = [file for file in (*now.segments, *now.residue) if file.name not in live]

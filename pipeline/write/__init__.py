@@ -1,1 +1,1 @@
-"""Step 4, write: the checkpoint, dead letters, and the producer."""
+"""Step 4, write: commits buffered events to the lake, and builds dead letters. Start at `checkpoint.py`."""

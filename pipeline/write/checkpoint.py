@@ -10,8 +10,9 @@ so a crash at any point costs time and nothing else. The steps, and what a crash
    every dead letter of the close. A crash leaves dead letters that the next attempt sends again; their headers name the
    record, so they can be told apart.
 4. *commit*: the manifest exists. From this instant the checkpoint is in effect.
-5. *publish* and 6. *prune*: see `sinks.committing.commit`, which compactions use too. The next owner finishes them
-after a crash. 7. *report*: the offsets are committed to Kafka, for tools that show lag (`OwnedPartitions.report`).
+5. *publish*: see `sinks.committing.commit`, which compactions use too. After a crash, the next owner finishes it.
+6. *prune*: likewise.
+7. *report*: the offsets are committed to Kafka, for tools that show lag (`OwnedPartitions.report_offsets`).
 
 Recovery only reads the newest manifest.
 """
@@ -61,7 +62,7 @@ class Checkpointer:
     """Returns a new hexadecimal name for each attempt."""
     allowed_lateness: int
     memory: int = MEMORY
-    """Bytes that a close takes, about."""
+    """The approximate memory limit of a close, in bytes."""
     on_step: Callable[[str], None] = lambda _: None
     """Called with each of STEPS as it begins."""
     on_close: Callable[[pa.Table], None] = lambda _: None
@@ -82,16 +83,18 @@ class Checkpointer:
         another writer has committed first: then nothing of `unsaved` is in the lake, and the partition must continue
         from the newest manifest. Raises KafkaUnavailable if `flush` gave up; then nothing is committed.
         """
-        done = self._committer.earlier(base)
-        if done is not None:
-            return done
+        already_committed = self._committer.earlier(base)
+        if already_committed is not None:
+            return already_committed
         stamp = Stamp(
             lake_id=base.lake_id,
             partition=base.partition,
             seq=base.seq + 1,
             writer=self.new_id(),
             pipeline_version=base.pipeline_version,
-            offsets={t.name: (t.next_offset, unsaved.next_offsets[t.name]) for t in base.topics.values()},
+            offsets={
+                topic.name: (topic.next_offset, unsaved.next_offsets[topic.name]) for topic in base.topics.values()
+            },
         )
         self.on_events(unsaved.events, base.partition)
         self.on_step("stage")

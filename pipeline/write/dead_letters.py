@@ -31,7 +31,7 @@ class DeadLetters:
     def refused(self, refusal: Refusal, names: RecordNames, log: Log, now: int) -> OutgoingRecord:
         """Return the dead letter of a refused record, at `now` (µs)."""
         record = refusal.record
-        return _letter(
+        return _to_record(
             DeadLetter(
                 generation=log.generation,
                 topic=log.topic,
@@ -58,29 +58,29 @@ class DeadLetters:
     def closed(self, row: Mapping[str, Any], target: Log, now: int) -> OutgoingRecord:
         """Return the dead letter of an event that a close has not joined, at `now` (µs).
 
-        `row` is one of `join.close.DEAD_LETTERS`. The details mark rerouted copies, which may be late only
-        because they were rerouted. `target` is the log that the partition reads for this kind of event; that of a
-        carried event may no longer exist.
+        `row` has the schema `join.close.DEAD_LETTERS`. The details mark rerouted copies, which may be late only because
+        they were rerouted. `target` is the log that the partition now reads for this kind of event: the log of an event
+        from an earlier generation may no longer exist.
         """
         headers = [(header["key"], header["value"]) for header in row["headers"] or ()]
         rerouted = any(name == ORIGIN_HEADER for name, _ in headers)
         details = [{"type": "rerouted", "loc": [], "msg": "a copy of a misplaced record"}] * rerouted
         record = Record(row["offset"], row["record_time"] // 1_000, 0, row["key"], row["value"], headers)
         refusal = Refusal(row["reason"], "close", _CLOSE_MESSAGES[row["reason"]], json.dumps(details), record)
-        # As the decoder has read them: an envelope may have others, which only the flag file explains.
+        # Use the decoded names: an envelope may hold a served value, which only the flag file maps to a variation.
         names = RecordNames(row["flag_key"], row["variation"])
         letter = self.refused(refusal, names, Log(row["generation"], row["topic"], row["partition"]), now)
-        return _redirected(letter, target.topic + DLQ_SUFFIX, target.partition)
+        return _redirect(letter, target.topic + DLQ_SUFFIX, target.partition)
 
 
-def _redirected(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRecord:
+def _redirect(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRecord:
     if (letter.topic, letter.partition) == (topic, partition) or letter.shrunk is None:
         return letter
     shrunk = letter.shrunk
-    return replace(letter, topic=topic, partition=partition, shrunk=lambda: _redirected(shrunk(), topic, partition))
+    return replace(letter, topic=topic, partition=partition, shrunk=lambda: _redirect(shrunk(), topic, partition))
 
 
-def _letter(letter: DeadLetter) -> OutgoingRecord:
+def _to_record(letter: DeadLetter) -> OutgoingRecord:
     limit = CUT_BYTES if letter.cut is None else min(CUT_BYTES, len(letter.value or b"")) // 4
     return OutgoingRecord(
         topic=letter.topic + DLQ_SUFFIX,
@@ -89,6 +89,6 @@ def _letter(letter: DeadLetter) -> OutgoingRecord:
         value=letter.value,
         headers=letter.headers(),
         timestamp=letter.failed_at_us // 1000,
-        shrunk=lambda: _letter(letter.truncated(limit)),
+        shrunk=lambda: _to_record(letter.truncated(limit)),
         other_timestamp=letter.timestamp_us // 1000,
     )

@@ -7,8 +7,8 @@ A segment is new until a close has read it. If that close decides at most half o
 is: later closes recognise decided events by their time or by the closed window that contains them. Otherwise the
 open events are written to another segment.
 
-Segments and residue age alike. Each flag has a time up to which no later close needs its rows: a file is needed until
-the latest of its rows has passed it, and files that are merged lose all rows that have.
+Segments and residue expire in the same way. Each flag has a cutoff time, up to which no later close needs its rows. A
+file is dropped once the cutoff has passed all its rows, and a merge drops the rows up to the cutoff.
 """
 
 from collections import Counter, defaultdict
@@ -38,7 +38,7 @@ from sinks.maintenance.rewriting import after_removal, fates_of
 from sinks.storage import Storage, StoredFile, parallel
 
 _F = TypeVar("_F", SegmentRef, ResidueRef)
-_Write: TypeAlias = Callable[..., _F | None]
+_WriteFile: TypeAlias = Callable[..., _F | None]
 """`write_segment` or `write_residue`."""
 
 Maintenance = Literal["merge", "archive", "retention", "compaction"]
@@ -47,8 +47,8 @@ Maintenance = Literal["merge", "archive", "retention", "compaction"]
 Tolerated: TypeAlias = Callable[[Maintenance, int], AbstractContextManager[None]]
 """Returns the context of a step in a partition. If that suppresses an error, the step is left for later."""
 
-_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
-"""By the rows at which a size class ends: how many of its files are merged into one. Larger files stay.
+_SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
+"""Maps the row limit of each size class to the number of its files that triggers a merge. Larger files stay.
 
 Files with whole batches are read as fast as one large file. They are merged only to bound the number of open files,
 since that takes 0.7 µs per event.
@@ -56,11 +56,11 @@ since that takes 0.7 µs per event.
 
 _CHUNK_ROWS: Final = 8_000
 _CHUNK_BYTES: Final = 4 * 2**20
-"""Up to which batches in memory are combined, since reading one has a fixed cost."""
+"""Batches in memory are combined up to this size, because reading a batch has a fixed cost."""
 
 _WAITING_BYTES: Final = 24 * 2**20
 _WAITING_SHARE: Final = 0.04
-"""The most that rows take while they wait for others of their day, and their share of a close's memory."""
+"""Limits on the rows that are buffered per close to fill a day's file: in bytes, and as a share of the memory."""
 
 
 class Staging:
@@ -77,7 +77,7 @@ class Staging:
     ) -> None:
         """Write nothing yet."""
         self.dead_letters: Iterable[pa.Table] = ()
-        """Those of the close, rows of `pipeline.join.close.DEAD_LETTERS`, read lazily."""
+        """The close's dead letters, as rows of `pipeline.join.close.DEAD_LETTERS`, read lazily."""
         self.facts: list[pa.Table] = []
         """Flag key and marks of each fact."""
         self._storage = storage
@@ -105,14 +105,14 @@ class Staging:
 
     def write_events(self) -> None:
         """Write the new events as a segment, for a later close."""
-        self._segments += self._written(self._write_segment, _as_tables(self._unsaved.events))
+        self._segments += self._write_file(self._write_segment, _as_tables(self._unsaved.events))
 
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
         """Close up to the watermark, and write what that decides, a part at a time, and what it leaves open."""
         base = self._base
         new = [segment for segment in base.segments if base.is_new(segment)]
         old = [segment for segment in base.segments if not base.is_new(segment)]
-        given = CloseInput(
+        inputs = CloseInput(
             partition=base.partition,
             checkpoint=self._stamp.seq,
             closed_through=base.closed_through,
@@ -120,9 +120,9 @@ class Staging:
             allowed_lateness=allowed_lateness,
             horizons=self._horizons,
             contracts={version: self._contracts.load(version) for version in sorted(self._uses)},
-            old=self._stored(old),
-            new=[*self._stored(new), *map(in_memory, _as_tables(self._unsaved.events))],
-            residue=self._stored(base.residue),
+            old=self._open_sources(old),
+            new=[*self._open_sources(new), *map(in_memory, _as_tables(self._unsaved.events))],
+            residue=self._open_sources(base.residue),
             everything=everything,
             strict_through=base.strict_through,
             generation=base.generation,
@@ -130,37 +130,37 @@ class Staging:
 
         self._residue = []  # `_write` adds the windows that close now, and the last line the older ones
         tables = TableWriter(self._storage, self._stamp, min(round(memory * _WAITING_SHARE), _WAITING_BYTES))
-        closed = close(given, partial(self._write, tables), memory)
+        closed = close(inputs, partial(self._write, tables), memory)
         self._files += tables.finish()
         self._horizons = dict(closed.horizons)
         self.dead_letters = closed.dead_letters
         self._close = Close(
             seq=self._stamp.seq,
-            closed_through=given.watermark,
-            allowed_lateness=given.allowed_lateness,
-            allowed_earliness=given.allowed_earliness,
-            everything=given.everything,
+            closed_through=inputs.watermark,
+            allowed_lateness=inputs.allowed_lateness,
+            allowed_earliness=inputs.allowed_earliness,
+            everything=inputs.everything,
             next_offsets=self._unsaved.next_offsets,
         )
 
-        self._keep_open_events(given, closed, old, new)
-        self._residue += self._aged(base.residue, RESIDUE, "window_end", closed.past_windows, write_residue)
+        self._keep_open_events(inputs, closed, old, new)
+        self._residue += self._prune_and_merge(base.residue, RESIDUE, "window_end", closed.past_windows, write_residue)
 
     def write_records(self) -> None:
-        """Write the records that no close decides: those that were refused, and events that name their unit alone."""
-        place = {"generation": self._base.generation, "partition": self._base.partition}
-        refused = [each._asdict() | place for each in self._unsaved.refused]
+        """Write the records that need no close: refused records, and events that name a unit but no flag."""
+        origin = {"generation": self._base.generation, "partition": self._base.partition}
+        refused = [record._asdict() | origin for record in self._unsaved.refused]
         tables = TableWriter(self._storage, self._stamp, waiting=0)
         self._write(tables, "refused", pa.Table.from_pylist(refused, schema=REFUSED))
         for events in _as_tables(self._unsaved.unit_events):
-            self._write(tables, "unit_events", table_of(events, place, UNIT_EVENTS))
+            self._write(tables, "unit_events", table_of(events, origin, UNIT_EVENTS))
         self._files += tables.finish()
 
     def manifest(self, now: int) -> Manifest:
         """Return the manifest that names all that was written, created at `now` (µs)."""
         base = self._base
         unsaved = self._unsaved
-        last = self._close
+        new_close = self._close
         for first, end in chain.from_iterable(unsaved.undelivered.values()):
             self._totals["undelivered"] += end - first
 
@@ -169,22 +169,22 @@ class Staging:
             next_offset = unsaved.next_offsets[topic.name]
             changes = {
                 "next_offset": next_offset,
-                "closed_offset": topic.closed_offset if last is None else next_offset,
+                "closed_offset": topic.closed_offset if new_close is None else next_offset,
                 "undelivered": merged([*topic.undelivered, *unsaved.undelivered.get(topic.name, ())]),
             }
             topics[kind] = topic.model_copy(update=changes)
 
-        closed_through = base.closed_through if last is None else last.closed_through
+        closed_through = base.closed_through if new_close is None else new_close.closed_through
         watermarks = [time for time in (base.watermark, unsaved.watermark, closed_through) if time is not None]
         manifest = base.successor(
             self._stamp.writer,
             now,
             retire=base.live() - {file.name for file in (*self._segments, *self._residue)},
             topics=topics,
-            awaits_backlog=base.awaits_backlog and last is None,
+            awaits_backlog=base.awaits_backlog and new_close is None,
             watermark=max(watermarks, default=None),
             closed_through=closed_through,
-            closes=base.closes if last is None else (*base.closes, last),
+            closes=base.closes if new_close is None else (*base.closes, new_close),
             segments=tuple(self._segments),
             residue=tuple(self._residue),
             files=(*base.published(), *self._files),
@@ -199,22 +199,23 @@ class Staging:
         return manifest
 
     def _keep_open_events(
-        self, given: CloseInput, closed: Closed, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
+        self, inputs: CloseInput, closed: Closed, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
     ) -> None:
         """Keep the segments that later closes need, and write the open events of all others as a new one."""
-        kept = [*old]
+        retained = [*old]
         is_rewritten = closed.is_waiting.copy()
-        for segment, span in zip(new, spans(given.sources)[len(old) :], strict=False):  # events in memory come last
-            # To skip decided events costs later closes less than to write the others again, if these are at least half.
+        for segment, span in zip(new, spans(inputs.sources)[len(old) :], strict=False):  # events in memory come last
+            # If at least half of the events are open, skipping the decided events costs less than rewriting the
+            # segment.
             is_mostly_open = 2 * np.count_nonzero(closed.is_waiting[span]) >= segment.rows
-            # But a later close would let a forgotten exposure open a window.
-            if is_mostly_open and not closed.is_forgotten[span].any():
-                kept.append(segment.model_copy(update={"awaits_close": False}))
+            # But some late exposures must be dropped, or they would open a window in a later close.
+            if is_mostly_open and not closed.must_drop[span].any():
+                retained.append(segment.model_copy(update={"awaits_close": False}))
                 is_rewritten[span] = False
 
-        self._segments = self._aged(kept, SEGMENT, "event_time", closed.past_events, self._write_segment)
-        batches = rows_where(given.sources, is_rewritten, SEGMENT.names)
-        self._segments += self._written(self._write_segment, (rows for _, rows in batches))
+        self._segments = self._prune_and_merge(retained, SEGMENT, "event_time", closed.past_events, self._write_segment)
+        batches = rows_where(inputs.sources, is_rewritten, SEGMENT.names)
+        self._segments += self._write_file(self._write_segment, (rows for _, rows in batches))
 
     def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
         """Record that a contract has validated offsets, the first and last by topic, and how long its window is."""
@@ -235,28 +236,31 @@ class Staging:
         self._totals.update(fates_of(table, rows))
         if table == "facts":
             windows = hashed(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)
-            self._residue += self._written(write_residue, [windows])
+            self._residue += self._write_file(write_residue, [windows])
             self.facts.append(rows.select(["flag_key", "flags"]))
 
-    def _written(self, write: _Write[_F], rows: Iterable[pa.Table]) -> list[_F]:
+    def _write_file(self, write: _WriteFile[_F], rows: Iterable[pa.Table]) -> list[_F]:
         """Write rows as a segment or as residue; return the file, or nothing if there are no rows."""
         file = write(self._storage, rows, self._stamp, next(self._parts[write]))
         return [] if file is None else [file]
 
-    def _aged(
-        self, files: Iterable[_F], schema: pa.Schema, time: str, past: Mapping[str, int], write: _Write[_F]
+    def _prune_and_merge(
+        self, files: Iterable[_F], schema: pa.Schema, time: str, past: Mapping[str, int], write: _WriteFile[_F]
     ) -> list[_F]:
-        """Return the files that later closes need, small ones merged: rows whose `time` is after that of their flag."""
-        stay, groups = merge_plan(files, past)
+        """Drop expired files and merge small files.
+
+        A row expires once the column `time` is not after its flag's `past`.
+        """
+        retained, groups = merge_plan(files, past)
         for group in groups:
             files_of_group = group
             with self._tolerated("merge", self._base.partition):
-                rows = (needed(source, schema, time, past) for source in self._stored(group))
-                files_of_group = self._written(write, chain.from_iterable(rows))
-            stay += files_of_group
-        return stay
+                rows = (needed(source, schema, time, past) for source in self._open_sources(group))
+                files_of_group = self._write_file(write, chain.from_iterable(rows))
+            retained += files_of_group
+        return retained
 
-    def _stored(self, files: Sequence[StoredFile]) -> list[Source]:
+    def _open_sources(self, files: Sequence[StoredFile]) -> list[Source]:
         return [*map(stored, files, parallel(self._storage.source, files))]
 
 
@@ -279,9 +283,9 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
     classes = defaultdict[int, list[_F]](list)
     for file in files:
         if any(latest > past.get(flag, 0) for flag, latest in file.flags.items()):
-            classes[next((rows for rows in _CLASSES if file.rows < rows), 0)].append(file)
-    small = [classes[rows] for rows, enough in _CLASSES.items() if len(classes[rows]) >= enough]
-    return [file for group in classes.values() if group not in small for file in group], small
+            classes[next((rows for rows in _SIZE_CLASSES if file.rows < rows), 0)].append(file)
+    merge_groups = [classes[rows] for rows, merge_count in _SIZE_CLASSES.items() if len(classes[rows]) >= merge_count]
+    return [file for group in classes.values() if group not in merge_groups for file in group], merge_groups
 
 
 def needed(source: Source, schema: pa.Schema, time: str, past: Mapping[str, int]) -> Iterator[pa.Table]:

@@ -26,7 +26,7 @@ class RefusedRecord(NamedTuple):
 
 @dataclass(slots=True)
 class Unsaved:
-    """All that a partition has read since the last checkpoint; `Partition` fills it, and `freeze` ends that."""
+    """Everything that a partition has read since the last checkpoint. It grows until the partition freezes it."""
 
     next_offsets: dict[str, int] = field(default_factory=dict)
     """By topic, at the freeze."""
@@ -36,11 +36,11 @@ class Unsaved:
     """Offsets that the topics have after `next_offsets`, as far as known."""
     events: list[pa.RecordBatch] = field(default_factory=list)
     unit_events: list[pa.RecordBatch] = field(default_factory=list)
-    """The events that name their unit alone."""
+    """The events that name a unit but no flag."""
     rows: int = 0
-    """Number of both."""
+    """The number of events and unit events."""
     size: int = 0
-    """Bytes of both in memory."""
+    """Their size in memory, in bytes."""
     refused: list[RefusedRecord] = field(default_factory=list)
     undelivered: dict[str, list[Range]] = field(default_factory=dict)
     """By topic: offsets for which Kafka delivers no record."""
@@ -49,10 +49,10 @@ class Unsaved:
     versions: dict[str, dict[str, tuple[int, int]]] = field(default_factory=dict)
     """By contract version and topic: the first and the last offset that the version validated."""
     since: int | None = None
-    """Monotonic µs at which the oldest of it was read; None if nothing was."""
+    """When the oldest record was read, in monotonic µs; None if nothing was read."""
     is_urgent: bool = False
     """Whether it has an event that cannot wait for the next checkpoint."""
     misplaced: Counter[str] = field(default_factory=Counter)
     """By partitioner: records that it put into the wrong partition."""
     odd_fields: Counter[tuple[str, str, str]] = field(default_factory=Counter)
-    """By flag, event and field: values of accepted events that say nothing."""
+    """Counts of ignored or missing fields of accepted events, by flag, event and field."""

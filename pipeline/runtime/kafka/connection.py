@@ -1,7 +1,7 @@
 """How aiokafka connects to the brokers: TLS and SASL, as `Settings.librdkafka` has them for the other client.
 
-This module replaces a private name of aiokafka, and tests/pipeline/runtime/kafka/test_connection.py fails when an upgrade moves
-it: `aiokafka.client.MetadataRequest`.
+This module replaces a private name of aiokafka, `aiokafka.client.MetadataRequest`.
+tests/pipeline/runtime/kafka/test_connection.py fails when an upgrade moves it.
 """
 
 import asyncio
@@ -30,7 +30,8 @@ def connection(settings: Settings) -> dict[str, Any]:
 
     Raises SettingsError for a certificate file that is missing or wrong.
     """
-    mechanism, password = settings.kafka_sasl_mechanism or "PLAIN", settings.kafka_sasl_password
+    mechanism = settings.kafka_sasl_mechanism or "PLAIN"
+    password = settings.kafka_sasl_password
     return {
         "bootstrap_servers": settings.bootstrap_servers,
         "security_protocol": settings.kafka_security_protocol,
@@ -43,7 +44,9 @@ def connection(settings: Settings) -> dict[str, Any]:
 
 
 def _ssl_context(settings: Settings) -> ssl.SSLContext:
-    ca, cert, key = settings.kafka_ssl_ca, settings.kafka_ssl_cert, settings.kafka_ssl_key
+    ca = settings.kafka_ssl_ca
+    cert = settings.kafka_ssl_cert
+    key = settings.kafka_ssl_key
     try:
         context = ssl.create_default_context(cafile=ca)
     except OSError as error:

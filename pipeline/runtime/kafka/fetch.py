@@ -5,11 +5,11 @@ decodes the records, in the same thread, while they are in the processor's cache
 consumer that unpacks. aiokafka would also make an object of each record (1 µs), and check its offset (0.3 µs).
 
 A batch of 15 KB can hold gigabytes once it is decompressed, so batches are decompressed into a buffer of fixed size.
-aiokafka's parser, which is written in C, reads usual batches. Those that it refuses, or that do not fit, are read from
-a stream, field by field.
+aiokafka's parser, which is written in C, reads ordinary batches. A batch that it refuses, or that does not fit the
+buffer, is read from a stream, field by field.
 
-This module uses private members of `aiokafka.consumer.fetcher`, and tests/pipeline/runtime/kafka/test_fetch.py fails when an
-upgrade moves one:
+This module uses private members of `aiokafka.consumer.fetcher`. tests/pipeline/runtime/kafka/test_fetch.py fails when
+an upgrade moves any of them:
 
 - `MemoryRecords` and `PartitionRecords`, both looked up when a response is unpacked
 - of `PartitionRecords`: `_unpack_records`, `_records`, `_records_iterator`, `_check_crcs`, `_tp`, `next_fetch_offset`,
@@ -37,23 +37,33 @@ PART_RECORDS: Final = 8_000
 """Records decoded together: 12 ms of the event loop's time. The fixed cost of a part is then 0.04 µs a record."""
 
 PART_BYTES: Final = 4 * 2**20
-"""Their size, unless a single batch is larger: 0.1 s for records of 40 metrics and 2 KB."""
+"""The maximum size of a part, unless a single batch is larger: 0.1 s for records of 40 metrics and 2 KB."""
 
 
 MOST_BYTES: Final = LONGEST_VALUE
 """Uncompressed bytes that are unpacked together: JSON in a batch of 1 MB, Kafka's default limit, takes up to 13 MB."""
 
-_MOST_RECORDS: Final = 100_000  # unpacked together: as objects, small ones take ten times their bytes
+_MAX_RECORDS: Final = 100_000  # unpacked together: as objects, small ones take ten times their bytes
 
 _LENGTH: Final = slice(8, 12)  # in a batch: the number of bytes that follow
-_MAGIC, _ATTRIBUTES, _COUNT, _RECORDS = 16, 22, 57, 61  # offsets in a batch
+
+# Byte positions in a batch
+_MAGIC = 16
+_ATTRIBUTES = 22
+_COUNT = 57
+_RECORDS = 61
+
 _FORMAT: Final = 2
 _CODEC: Final = 0x07  # mask in the attributes
 _SNAPPY: Final = 2
-_STREAMS: Final = {1: "gzip", 3: "lz4", 4: "zstd"}  # as pyarrow names them
-_INTO: Final = {1: cramjam.gzip.decompress_into, 3: cramjam.lz4.decompress_into, 4: cramjam.zstd.decompress_into}
+_ARROW_CODECS: Final = {1: "gzip", 3: "lz4", 4: "zstd"}  # as pyarrow names them
+_DECOMPRESSORS: Final = {
+    1: cramjam.gzip.decompress_into,
+    3: cramjam.lz4.decompress_into,
+    4: cramjam.zstd.decompress_into,
+}
 _HEADER_BYTES: Final = 100  # a header takes this much as an object, plus its text
-_PIECE: Final = 2**20
+_READ_BYTES: Final = 2**20
 
 Run = tuple[Sequence[Record], int]
 """Successive records, and their uncompressed size in bytes."""
@@ -74,15 +84,14 @@ class FetchPart:
     end: int
     at_end: bool
     size: int = field(default=0, compare=False)
-    """Uncompressed bytes of the records, about."""
+    """The approximate uncompressed size of the records, in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
     """A whole fetch: its committed batches, of which the first may begin with records before `start`.
 
-    `lost` means that `start` is not an offset of the partition (any more); then
-    nothing else is known.
+    `lost` means that the partition does not have the offset `start`. The other offsets then mean nothing.
     """
 
     place: tuple[str, int]
@@ -99,12 +108,16 @@ class Fetch:
 
         Raises TopicsUnfit if a batch cannot be unpacked.
         """
-        start, records, size = self.start, list[Record](), 0
+        start = self.start
+        records = list[Record]()
+        size = 0
         for run, run_size in self._runs():
             if records and size + run_size > PART_BYTES:
                 stop = records[-1].offset + 1
                 yield FetchPart(start, stop, records, self.end, at_end=False, size=size)
-                start, records, size = stop, [], 0
+                start = stop
+                records = []
+                size = 0
             records += run
             size += run_size
             del run  # frees its memory before the next one is unpacked
@@ -113,7 +126,8 @@ class Fetch:
                 part_size = size * PART_RECORDS // len(records)
                 yield FetchPart(start, stop, records[:PART_RECORDS], self.end, at_end=False, size=part_size)
                 size -= part_size
-                start, records = stop, records[PART_RECORDS:]
+                start = stop
+                records = records[PART_RECORDS:]
         yield FetchPart(start, self.next_offset, records, self.end, at_end=self.at_end, size=size)
 
     def _runs(self) -> Iterator[Run]:
@@ -122,28 +136,29 @@ class Fetch:
             try:
                 for records, size in unpack(batch, scratch):
                     is_whole = not records or records[0].offset >= self.start
-                    yield records if is_whole else [each for each in records if each.offset >= self.start], size
-            except Exception as fault:
-                (topic, partition), offset = self.place, int.from_bytes(batch[:8])
+                    yield records if is_whole else [record for record in records if record.offset >= self.start], size
+            except Exception as error:
+                (topic, partition) = self.place
+                offset = int.from_bytes(batch[:8])
                 raise TopicsUnfit(
-                    f"{topic}/{partition}: the batch at offset {offset} cannot be unpacked ({fault}); look at it with "
+                    f"{topic}/{partition}: the batch at offset {offset} cannot be unpacked ({error}); look at it with "
                     "kafka-dump-log.sh, and have its producer send it again; nothing after it was read"
-                ) from fault
+                ) from error
 
 
 def unpack(batch: memoryview, scratch: memoryview) -> Iterator[Run]:
-    """Yield the records of a batch, at most `MOST_BYTES` at a time. Successive batches may share a scratch buffer.
+    """Yield the records of a batch, at most `MAX_UNPACKED_BYTES` at a time. Batches may share a scratch buffer.
 
     Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `LONGEST_VALUE` becomes a
     `CutValue`. Raises an exception of any type if the batch is damaged.
     """
     if batch[_MAGIC] != _FORMAT:
         raise ValueError(f"message format {batch[_MAGIC]} is older than Kafka 0.11")
-    run = _at_once(batch, scratch)
+    run = _unpack_whole(batch, scratch)
     if run is not None:
         yield run
     else:
-        yield from _one_by_one(batch)
+        yield from _unpack_streaming(batch)
 
 
 def new_scratch() -> memoryview:
@@ -151,66 +166,76 @@ def new_scratch() -> memoryview:
     return memoryview(pa.allocate_buffer(_RECORDS + MOST_BYTES + 1)).cast("B")
 
 
-def _at_once(batch: memoryview, scratch: memoryview) -> Run | None:
+def _unpack_whole(batch: memoryview, scratch: memoryview) -> Run | None:
     """Return all records, or None if that takes too much memory or aiokafka refuses one."""
     try:
-        whole = _uncompressed(batch, scratch)
+        whole = _decompress(batch, scratch)
         size = len(whole) - _RECORDS
-        if size > MOST_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MOST_RECORDS:
+        if size > MOST_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MAX_RECORDS:
             return None
         return list(DefaultRecordBatch(whole)), size
     except (cramjam.DecompressionError, CorruptRecordException, UnicodeDecodeError):
         return None  # such as a batch that does not fit, or a header whose name is not UTF-8
 
 
-def _uncompressed(batch: memoryview, scratch: memoryview) -> memoryview:
+def _decompress(batch: memoryview, scratch: memoryview) -> memoryview:
     """Return the batch as it would be without compression. Live batches have a few records, so fixed costs matter."""
     codec = batch[_ATTRIBUTES] & _CODEC
     if codec == 0:
         return batch
 
     records = scratch[_RECORDS:]
-    size = _INTO[codec](batch[_RECORDS:], records) if codec in _INTO else _stream(batch).readinto(records)
+    size = (
+        _DECOMPRESSORS[codec](batch[_RECORDS:], records)
+        if codec in _DECOMPRESSORS
+        else _open_stream(batch).readinto(records)
+    )
     scratch[:_RECORDS] = batch[:_RECORDS]
     scratch[_ATTRIBUTES] &= ~_CODEC
     return scratch[: _RECORDS + size]
 
 
-def _stream(batch: memoryview) -> pa.NativeFile:
+def _open_stream(batch: memoryview) -> pa.NativeFile:
     """Return the uncompressed records as a stream."""
-    codec, records = batch[_ATTRIBUTES] & _CODEC, batch[_RECORDS:]
+    codec = batch[_ATTRIBUTES] & _CODEC
+    records = batch[_RECORDS:]
     if codec == 0:
         return pa.BufferReader(records)
     if codec == _SNAPPY:  # not made for streaming; what it compresses is at most 21 times as large
         return pa.BufferReader(snappy_decode(records))
-    return pa.CompressedInputStream(pa.BufferReader(records), _STREAMS[codec])
+    return pa.CompressedInputStream(pa.BufferReader(records), _ARROW_CODECS[codec])
 
 
-def _one_by_one(batch: memoryview) -> Iterator[Run]:
+def _unpack_streaming(batch: memoryview) -> Iterator[Run]:
     """Yield the records in runs, reading field by field: 4 µs a record instead of 0.2."""
-    source = io.BufferedReader(_stream(batch))
+    source = io.BufferedReader(_open_stream(batch))
     header = DefaultRecordBatch(batch)
-    records, size = list[Record](), 0
+    records = list[Record]()
+    size = 0
     for _ in range(int.from_bytes(batch[_COUNT:_RECORDS])):
-        record, length = _record(header, source)
-        if records and (size + length > MOST_BYTES or len(records) == _MOST_RECORDS):
+        record, length = _read_record(header, source)
+        if records and (size + length > MOST_BYTES or len(records) == _MAX_RECORDS):
             yield records, size
-            records, size = [], 0
+            records = []
+            size = 0
         records.append(record)
         size += length
     yield records, size
 
 
-def _record(batch: Any, source: io.BufferedReader) -> tuple[Record, int]:  # noqa: ANN401 - aiokafka is untyped
+def _read_record(batch: Any, source: io.BufferedReader) -> tuple[Record, int]:  # noqa: ANN401 - aiokafka is untyped
     """Read the next record; return it with the bytes that it takes."""
-    _number(source)  # its length
+    _read_varint(source)  # its length
     source.read(1)  # its attributes, which have no meaning yet
-    time, offset = batch.first_timestamp + _number(source), batch.base_offset + _number(source)
-    key, value = _field(source), _field(source)
+    time = batch.first_timestamp + _read_varint(source)
+    offset = batch.base_offset + _read_varint(source)
+    key = _read_field(source)
+    value = _read_field(source)
     size = len(key or b"") + len(value or b"")
     headers = []
-    for _ in range(_number(source)):
-        name, text = _field(source) or b"", _field(source)
+    for _ in range(_read_varint(source)):
+        name = _read_field(source) or b""
+        text = _read_field(source)
         size += _HEADER_BYTES + len(name) + len(text or b"")
         if size <= 2 * LONGEST_VALUE:  # more headers than that are left out
             headers.append((name.decode(errors="replace"), text))
@@ -219,7 +244,7 @@ def _record(batch: Any, source: io.BufferedReader) -> tuple[Record, int]:  # noq
     return Record(offset, time, batch.timestamp_type, key, value, headers), size
 
 
-def _number(source: io.BufferedReader) -> int:
+def _read_varint(source: io.BufferedReader) -> int:
     """Read a whole number of variable length, in zigzag encoding. Raises IndexError at the end of the source."""
     number = shift = 0
     while (byte := source.read(1)[0]) & 0x80:
@@ -229,22 +254,22 @@ def _number(source: io.BufferedReader) -> int:
     return number >> 1 ^ -(number & 1)
 
 
-def _field(source: io.BufferedReader) -> bytes | None:
+def _read_field(source: io.BufferedReader) -> bytes | None:
     """Read a field that begins with its length; cut one that is longer than `LONGEST_VALUE`."""
-    length = _number(source)
+    length = _read_varint(source)
     if length < 0:
         return None
     field = source.read(min(length, LONGEST_VALUE + 1))
-    rest = length - len(field)
-    if not rest:
+    remaining = length - len(field)
+    if not remaining:
         return field
     digest = hashlib.sha256(field)
-    while rest:
-        piece = source.read(min(rest, _PIECE))
+    while remaining:
+        piece = source.read(min(remaining, _READ_BYTES))
         if not piece:
-            raise EOFError(f"{rest} bytes of a record are missing")
+            raise EOFError(f"{remaining} bytes of a record are missing")
         digest.update(piece)
-        rest -= len(piece)
+        remaining -= len(piece)
     return CutValue(field, length, digest.hexdigest())
 
 

@@ -19,12 +19,12 @@ from pipeline.runtime.kafka.connection import connection, tls_failure
 from pipeline.runtime.settings import Settings
 
 TIMEOUT_S: Final = 30.0
-"""For each group. Its coordinator may have to load first, which takes seconds on a cluster that has just started."""
+"""The timeout per group. Its coordinator may have to load first, which takes seconds on a newly started cluster."""
 
 _PAUSE_S: Final = 0.2
 
 _T = TypeVar("_T")
-_Question = Callable[[AIOKafkaAdminClient, str], Awaitable[_T]]
+_GroupRequest = Callable[[AIOKafkaAdminClient, str], Awaitable[_T]]
 
 
 class Commit(NamedTuple):
@@ -49,8 +49,10 @@ def offsets_of_groups(
     `partitions` has the partition count of each topic of interest. None asks for all topics, which the embedded broker
     cannot answer.
     """
-    asked = None if partitions is None else [(topic, [*range(count)]) for topic, count in partitions.items()]
-    return asyncio.run(_ask_each(settings, [*groups], partial(_ask, asked=asked)))
+    topic_partitions = None if partitions is None else [(topic, [*range(count)]) for topic, count in partitions.items()]
+    return asyncio.run(
+        _request_for_groups(settings, [*groups], partial(_request_offsets, topic_partitions=topic_partitions))
+    )
 
 
 def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
@@ -58,57 +60,59 @@ def subscribed_topics(settings: Settings, group: str) -> set[str] | None:
 
     Unlike its offsets, these include topics that this user may not describe.
     """
-    return asyncio.run(_ask_each(settings, [group], _ask_topics))[group]
+    return asyncio.run(_request_for_groups(settings, [group], _request_topics))[group]
 
 
-async def _ask_each(settings: Settings, groups: list[str], ask: _Question[_T]) -> dict[str, _T]:
+async def _request_for_groups(settings: Settings, groups: list[str], request: _GroupRequest[_T]) -> dict[str, _T]:
     client = AIOKafkaAdminClient(**connection(settings))
-    answers: dict[str, _T] = {}
+    responses: dict[str, _T] = {}
     try:
         await client.start()
         for group in groups:
             async with asyncio.timeout(TIMEOUT_S):
-                answers[group] = await _ask_until_ready(client, group, ask)
+                responses[group] = await _request_with_retries(client, group, request)
     except errors.GroupAuthorizationFailedError:
-        problem = f"cannot read the offsets of group {groups[len(answers)]}"
+        problem = f"cannot read the offsets of group {groups[len(responses)]}"
         raise GroupNotPermitted(f"{problem}: Kafka refuses access; give this user Describe on the group") from None
     except (errors.KafkaError, OSError) as error:
         raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
-            f"cannot read the offsets of group {groups[len(answers)]}: {str(error) or 'timed out'}; "
+            f"cannot read the offsets of group {groups[len(responses)]}: {str(error) or 'timed out'}; "
             "see whether the brokers are up"
         ) from None
     finally:
         await client.close()
-    return answers
+    return responses
 
 
-async def _ask_until_ready(client: AIOKafkaAdminClient, group: str, ask: _Question[_T]) -> _T:
+async def _request_with_retries(client: AIOKafkaAdminClient, group: str, request: _GroupRequest[_T]) -> _T:
     while True:
         try:
-            return await ask(client, group)
+            return await request(client, group)
         except errors.KafkaError as error:
             if not error.retriable:
                 raise
         await asyncio.sleep(_PAUSE_S)
 
 
-async def _ask_topics(client: AIOKafkaAdminClient, group: str) -> set[str] | None:
-    [answer] = await client.describe_consumer_groups([group])
-    code, _, state, _, _, members, *_ = answer.groups[0]
+async def _request_topics(client: AIOKafkaAdminClient, group: str) -> set[str] | None:
+    [response] = await client.describe_consumer_groups([group])
+    code, _, state, _, _, members, *_ = response.groups[0]
     if state == "Dead" or code == errors.GroupIdNotFound.errno:
         return None
     if code:
         raise errors.for_code(code)
     subscriptions = (ConsumerProtocolMemberMetadata.decode(metadata) for *_, metadata, _ in members if metadata)
-    return {topic for each in subscriptions for topic in each.subscription}
+    return {topic for member in subscriptions for topic in member.subscription}
 
 
-async def _ask(client: AIOKafkaAdminClient, group: str, asked: list[tuple[str, list[int]]] | None) -> list[Commit]:
-    """Send the request ourselves: aiokafka's method takes an error of the whole group for a group without offsets."""
+async def _request_offsets(
+    client: AIOKafkaAdminClient, group: str, topic_partitions: list[tuple[str, list[int]]] | None
+) -> list[Commit]:
+    """Send the request directly, because aiokafka's method reports a group-level error as a group without offsets."""
     coordinator = await client.find_coordinator(group)
-    answer = await client._send_request(OffsetFetchRequest(group, asked), coordinator)  # noqa: SLF001
-    rows = [(topic, *row) for topic, partitions in answer.topics for row in partitions]
-    code = answer.error_code or next((row[-1] for row in rows if row[-1]), 0)
+    response = await client._send_request(OffsetFetchRequest(group, topic_partitions), coordinator)  # noqa: SLF001
+    rows = [(topic, *row) for topic, partitions in response.topics for row in partitions]
+    code = response.error_code or next((row[-1] for row in rows if row[-1]), 0)
     if code == errors.GroupIdNotFound.errno:
         return []
     if code:

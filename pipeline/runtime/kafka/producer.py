@@ -29,15 +29,15 @@ RELIABLE: Final[Mapping[str, str | int | bool]] = {
 """Settings of librdkafka with which anything acknowledged is on a broker, once, in the partition Java would choose."""
 
 RETRY_S: Final = 1.0
-"""Between attempts to send a refused record: its topic may be missing, or not writable yet."""
+"""The pause before resending a refused record: its topic may be missing, or not writable yet."""
 
 POLL_S: Final = 0.1
-"""Between looks at whether to give up."""
+"""How often `flush` checks whether to give up."""
 
 DISTRUST_S: Final = 60.0
-"""How long records are sent with `other_timestamp` after a broker has refused this machine's time.
+"""How long records are sent with `fallback_timestamp` after a broker has refused this machine's time.
 
-It refuses the whole batch for one wrong time, so new records could hold up older ones again and again.
+A broker refuses a whole batch for one wrong time, so new records could hold up older records again and again.
 """
 
 SILENCE_S: Final = 10.0
@@ -100,7 +100,7 @@ class Outbox:
 
         `acknowledged` is called with each record that a broker has, and with its offset.
         """
-        self._acknowledged = acknowledged
+        self._on_acknowledged = acknowledged
         self._configuration = {
             **configuration,
             **RELIABLE,
@@ -122,11 +122,11 @@ class Outbox:
         self._refused: dict[int, str] = {}
         self._clock_trusted_at = 0.0  # monotonic
 
-    def send(self, letter: OutgoingRecord) -> None:
+    def send(self, record: OutgoingRecord) -> None:
         """Queue a record; `flush` waits for it."""
         with self._lock:
             number = next(self._numbers)
-            self._waiting[number] = letter
+            self._waiting[number] = record
             self._sent_at[number] = time.monotonic()
         self._produce(number)
         self._poll(0)
@@ -142,17 +142,19 @@ class Outbox:
     def trouble(self) -> str:
         """Why records are not acknowledged; empty if all are."""
         with self._lock:
-            waiting, why = len(self._waiting), self._why() or "no answer from their brokers"
-        return f"{waiting} dead letters or copies are not acknowledged: {why}" if waiting else ""
+            waiting = len(self._waiting)
+            reason = self._refusal_reason() or "no answer from their brokers"
+        return f"{waiting} dead letters or copies are not acknowledged: {reason}" if waiting else ""
 
     def flush(self, give_up: Callable[[], bool]) -> None:
         """Wait until everything sent before this call is acknowledged.
 
         Raises KafkaUnavailable once `give_up()` is true; records that are not acknowledged may be in their topics.
         """
-        last, last_reported = next(self._numbers), ""
+        last = next(self._numbers)
+        last_reported = ""
         silent_at = time.monotonic() + SILENCE_S
-        while self._oldest(last) < last:
+        while self._oldest_waiting(last) < last:
             if self._poll(POLL_S):
                 silent_at = time.monotonic() + SILENCE_S
             elif time.monotonic() >= silent_at:
@@ -161,16 +163,17 @@ class Outbox:
                     "no broker answers: %d dead letters or copies wait, and so do checkpoints", len(self._waiting)
                 )
             with self._lock:
-                refused, why = [*self._refused], self._why()
-            if why and why != last_reported:
-                last_reported = why
-                log.error("%s; checkpoints wait until it accepts it", why)
+                refused = [*self._refused]
+                reason = self._refusal_reason()
+            if reason and reason != last_reported:
+                last_reported = reason
+                log.error("%s; checkpoints wait until it accepts it", reason)
             if give_up():
                 raise KafkaUnavailable(
                     f"{len(self._waiting)} dead letters or copies are not acknowledged "
                     f"({last_reported or 'no answer'}); bring the brokers or topics back and start again"
                 )
-            if why:
+            if reason:
                 time.sleep(RETRY_S)
             with self._lock:  # another thread that flushes may have sent some again
                 refused = [number for number in refused if self._refused.pop(number, None) is not None]
@@ -182,30 +185,30 @@ class Outbox:
         self._producer.purge()
         self._producer.flush(1)
 
-    def _oldest(self, default: int) -> int:
+    def _oldest_waiting(self, default: int) -> int:
         with self._lock:
             return next(iter(self._waiting), default)
 
-    def _why(self) -> str:
+    def _refusal_reason(self) -> str:
         return next(filter(None, self._refused.values()), "")
 
     def _produce(self, number: int) -> None:
-        letter = self._waiting[number]
-        timestamp = letter.timestamp
-        if letter.other_timestamp is not None and time.monotonic() < self._clock_trusted_at:
-            timestamp = letter.other_timestamp
+        record = self._waiting[number]
+        timestamp = record.timestamp
+        if record.other_timestamp is not None and time.monotonic() < self._clock_trusted_at:
+            timestamp = record.other_timestamp
         while True:
             producer = self._producer
             try:
-                letter.produce(producer, timestamp, partial(self._delivered, number))
+                record.produce(producer, timestamp, partial(self._on_delivery, number))
             except BufferError:  # the queue is full
                 self._poll(POLL_S)
             except KafkaException as refusal:
                 error = refusal.args[0]
                 if not error.fatal():
-                    self._refuse(number, error)
+                    self._on_refusal(number, error)
                     return
-                self._replace(producer, error)
+                self._replace_producer(producer, error)
             else:
                 return
 
@@ -215,10 +218,10 @@ class Outbox:
         try:
             return int(producer.poll(timeout_s))
         except KafkaException as failure:  # raised once, by any poll
-            self._replace(producer, failure.args[0])
+            self._replace_producer(producer, failure.args[0])
             return 1
 
-    def _replace(self, failed: Producer, error: ClientError) -> None:
+    def _replace_producer(self, failed: Producer, error: ClientError) -> None:
         """Replace a producer that will never send again; its records are sent by the next one."""
         with self._lock:
             if self._producer is not failed:  # by another thread
@@ -230,40 +233,41 @@ class Outbox:
             failed.poll(0)
         failed.flush(1)
 
-    def _delivered(self, number: int, error: ClientError | None, message: Message) -> None:
+    def _on_delivery(self, number: int, error: ClientError | None, message: Message) -> None:
         if error is not None:
-            self._refuse(number, error)
+            self._on_refusal(number, error)
             return
         with self._lock:
-            letter = self._waiting.pop(number)
+            record = self._waiting.pop(number)
             del self._sent_at[number]
-        self._acknowledged(letter, message.offset())
+        self._on_acknowledged(record, message.offset())
 
-    def _refuse(self, number: int, error: ClientError) -> None:
+    def _on_refusal(self, number: int, error: ClientError) -> None:
         if error.code() in _WRONG_TIME:
             self._clock_trusted_at = time.monotonic() + DISTRUST_S
-        letter, changed = _changed(self._waiting[number], error.code())
+        record, can_retry_now = _adapt_to_error(self._waiting[number], error.code())
         with self._lock:
-            self._waiting[number] = letter
-            why = f"{letter.topic} [{letter.partition}] refuses a record: {error.str()}"
-            self._refused[number] = "" if changed else why
+            self._waiting[number] = record
+            reason = f"{record.topic} [{record.partition}] refuses a record: {error.str()}"
+            self._refused[number] = "" if can_retry_now else reason
 
 
 def deliver(
-    configuration: Mapping[str, str | int], letters: Iterable[OutgoingRecord], timeout_s: float
+    configuration: Mapping[str, str | int], records: Iterable[OutgoingRecord], timeout_s: float
 ) -> tuple[list[OutgoingRecord], str]:
-    """Send some records once. Return those that a broker accepted, and why not the others; empty if it has all."""
+    """Send records once. Return the accepted records, and the last error, which is empty if all were accepted."""
     producer = Producer({**configuration, **RELIABLE, "message.timeout.ms": round(timeout_s * 1_000)}, logger=log)
-    accepted, problems = [], [""]
+    accepted = []
+    problems = [""]
 
-    def delivered(letter: OutgoingRecord, error: ClientError | None, _: Message) -> None:
+    def on_delivery(record: OutgoingRecord, error: ClientError | None, _: Message) -> None:
         if error is None:
-            accepted.append(letter)
+            accepted.append(record)
         else:
             problems.append(error.str())
 
-    for letter in letters:
-        letter.produce(producer, letter.timestamp, partial(delivered, letter))
+    for record in records:
+        record.produce(producer, record.timestamp, partial(on_delivery, record))
     try:
         producer.flush(timeout_s + 1)
     except KafkaException as failure:  # it will never send again
@@ -271,15 +275,15 @@ def deliver(
     return accepted, problems[-1]
 
 
-def _changed(letter: OutgoingRecord, code: int) -> tuple[OutgoingRecord, bool]:
+def _adapt_to_error(record: OutgoingRecord, code: int) -> tuple[OutgoingRecord, bool]:
     """Return what to send instead of a refused record, and whether that is worth trying at once."""
     match code:
-        case ClientError.MSG_SIZE_TOO_LARGE if letter.shrunk is not None:
-            smaller = letter.shrunk()
-            return smaller, len(smaller.value or b"") < len(letter.value or b"")
-        case wrong if wrong in _WRONG_TIME and letter.other_timestamp is not None:
-            return replace(letter, timestamp=letter.other_timestamp, other_timestamp=None), True
+        case ClientError.MSG_SIZE_TOO_LARGE if record.shrunk is not None:
+            smaller = record.shrunk()
+            return smaller, len(smaller.value or b"") < len(record.value or b"")
+        case wrong if wrong in _WRONG_TIME and record.other_timestamp is not None:
+            return replace(record, timestamp=record.other_timestamp, other_timestamp=None), True
         case other if other in _SEND_AGAIN:
-            return letter, True
+            return record, True
         case _:
-            return letter, False
+            return record, False

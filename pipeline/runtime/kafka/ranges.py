@@ -1,4 +1,4 @@
-"""Kafka consumers for the topics of the relay. They never write to one, and commit only what the caller says."""
+"""Kafka consumers for the relay's topics. They commit offsets only when the caller asks them to."""
 
 import logging
 import time
@@ -22,7 +22,7 @@ END_OF_PARTITION: Final = KafkaError._PARTITION_EOF  # noqa: SLF001 - its public
 _SILENCE_S: Final = 60.0
 
 
-class _Seldom(logging.Filter):
+class _RateLimitFilter(logging.Filter):
     """Passes one line of each kind per `_SILENCE_S`: while brokers are down, librdkafka logs twenty per second."""
 
     def __init__(self) -> None:
@@ -38,10 +38,10 @@ class _Seldom(logging.Filter):
 
 
 CLIENT_LOG: Final = logging.getLogger(f"{__name__}.librdkafka")
-CLIENT_LOG.addFilter(_Seldom())
+CLIENT_LOG.addFilter(_RateLimitFilter())
 
 
-def new_consumer(settings: Settings, group: str, **more: Any) -> Consumer:  # noqa: ANN401 - settings of librdkafka
+def new_consumer(settings: Settings, group: str, **options: Any) -> Consumer:  # noqa: ANN401 - settings of librdkafka
     configuration = {
         **settings.librdkafka(),
         "client.id": "evidence-relay",
@@ -55,35 +55,35 @@ def new_consumer(settings: Settings, group: str, **more: Any) -> Consumer:  # no
         "queued.max.messages.kbytes": 16 * 1024,
         "fetch.queue.backoff.ms": 20,  # the default of a second would leave the queue empty
     }
-    return Consumer(configuration | more, logger=CLIENT_LOG)
+    return Consumer(configuration | options, logger=CLIENT_LOG)
 
 
 def read_ranges(settings: Settings, ranges: Mapping[Place, range]) -> Iterator[Message]:
     """Yield the records at these offsets that still exist, without joining a group. Raises KafkaUnavailable."""
-    left = {place: offsets for place, offsets in ranges.items() if offsets}
-    if not left:
+    remaining = {partition_key: offsets for partition_key, offsets in ranges.items() if offsets}
+    if not remaining:
         return
     with closing(new_consumer(settings, retry_group(settings))) as consumer:
-        consumer.assign([TopicPartition(*place, offsets.start) for place, offsets in left.items()])
-        silent_at = time.monotonic() + _SILENCE_S
-        trouble = "no answer"
-        while left:
+        consumer.assign([TopicPartition(*partition_key, offsets.start) for partition_key, offsets in remaining.items()])
+        deadline = time.monotonic() + _SILENCE_S
+        last_error = "no answer"
+        while remaining:
             for message in consumer.consume(BATCH, WAIT_S):
-                place = (message.topic(), message.partition())
+                partition_key = (message.topic(), message.partition())
                 error = message.error()
                 if error is not None and error.code() != END_OF_PARTITION:
-                    trouble = error.str()
+                    last_error = error.str()
                     if error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED:
-                        raise NotPermitted(f"cannot read {place[0]}; grant this user Read on the topic")
-                elif place in left:
-                    if error is None and message.offset() in left[place]:
+                        raise NotPermitted(f"cannot read {partition_key[0]}; grant this user Read on the topic")
+                elif partition_key in remaining:
+                    if error is None and message.offset() in remaining[partition_key]:
                         yield message
-                    if error is not None or message.offset() + 1 >= left[place].stop:
-                        del left[place]
-                        consumer.pause([TopicPartition(*place)])
-                    silent_at = time.monotonic() + _SILENCE_S
-            if left and time.monotonic() > silent_at:
-                topic, partition = next(iter(left))
+                    if error is not None or message.offset() + 1 >= remaining[partition_key].stop:
+                        del remaining[partition_key]
+                        consumer.pause([TopicPartition(*partition_key)])
+                    deadline = time.monotonic() + _SILENCE_S
+            if remaining and time.monotonic() > deadline:
+                topic, partition = next(iter(remaining))
                 raise KafkaUnavailable(
-                    f"cannot read {topic}/{partition} ({trouble}); check the brokers and permissions"
+                    f"cannot read {topic}/{partition} ({last_error}); check the brokers and permissions"
                 )

@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 _PERMISSIONS_INTERVAL: Final = MINUTE
 
 BEHIND: Final = 2 * MINUTE
-"""The lag from which a relay counts as behind. One that runs commits every few seconds."""
+"""The lag from which a relay counts as behind. A running relay commits every few seconds."""
 
 
 class RelayMark(msgspec.Struct, frozen=True):
@@ -59,7 +59,10 @@ class RelayProgress:
 
     sources: tuple[SourceProgress, ...]
     topics: Mapping[str, TopicOffsets]
-    """Our three topics just afterwards: they have all events that the marks cover."""
+    """The offsets of the three event topics, read just after the marks.
+
+    They include all events that the marks cover.
+    """
 
     @property
     def through(self) -> int:
@@ -77,22 +80,25 @@ class RelayLimit:
         self._partition = partition
         self._out_of_orderness = out_of_orderness
         self._limit: int | None = None
-        self._unread: RelayProgress | None = None
-        """Applies once the partition has read to its ends. Newer ones wait, or a lagging worker would reach none."""
+        self._pending: RelayProgress | None = None
+        """Progress that applies once the partition has read to its end offsets.
+
+        Newer progress is ignored until then, or a lagging worker would never reach any.
+        """
 
     def follow(self, progress: RelayProgress | None) -> None:
         """Use the newest progress; None means that there is no relay."""
         if progress is None:
-            self._limit = self._unread = None
-        elif self._unread is None:
-            self._unread = progress
+            self._limit = self._pending = None
+        elif self._pending is None:
+            self._pending = progress
             self._limit = self._limit or 0
 
     def apply(self, watermark: int | None, saved: int | None, next_offsets: Mapping[str, int]) -> int | None:
-        """Return the limited watermark. It never goes back behind `saved`, that of the last checkpoint."""
-        if self._unread is not None and self._has_read(self._unread, next_offsets):
-            self._limit = self._unread.through - self._out_of_orderness
-            self._unread = None
+        """Return the limited watermark, which is never before `saved`, the watermark of the last checkpoint."""
+        if self._pending is not None and self._has_read(self._pending, next_offsets):
+            self._limit = self._pending.through - self._out_of_orderness
+            self._pending = None
         if self._limit is None or watermark is None:
             return watermark
         return max(min(watermark, self._limit), saved or 0, 0) or None

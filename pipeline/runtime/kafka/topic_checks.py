@@ -27,7 +27,7 @@ class Topic:
     configs: Mapping[str, str] = field(default_factory=dict)
     """Empty if this user may not read them."""
     replicas: int = 1
-    """Of the partition that has the fewest."""
+    """The smallest replica count of any partition."""
 
     @property
     def partitions(self) -> int:
@@ -68,18 +68,19 @@ def topic_problems(
 ) -> list[TopicProblem]:
     """Return the problems of the topics `sources`, their dead-letter topics and the topics `others`, worst first.
 
-    `topics` has those that exist, by name. `needed_ms` is how long a record must be kept. `brokers` is their number.
+    `topics` has the existing topics by name. `needed_ms` is the required retention, and `brokers` the number of
+    brokers.
     """
     problems: list[TopicProblem] = []
     counts = {name: topics[name].partitions for name in sources if name in topics}
     if len(set(counts.values())) > 1:
-        each = ", ".join(f"{name} {count}" for name, count in counts.items())
+        listing = ", ".join(f"{name} {count}" for name, count in counts.items())
         remedy = (
             f"give all three {max(counts.values())} partitions: kafka-topics.sh --alter, then evidence topics adopt"
         )
-        problems += [TopicProblem("error", name, f"partition counts differ: {each}", remedy) for name in counts]
-    letters = [name + DLQ_SUFFIX for name in sources if name in topics]  # of a missing topic they say nothing new
-    for name in (*sources, *letters, *others):
+        problems += [TopicProblem("error", name, f"partition counts differ: {listing}", remedy) for name in counts]
+    dlq_names = [name + DLQ_SUFFIX for name in sources if name in topics]  # of a missing topic they say nothing new
+    for name in (*sources, *dlq_names, *others):
         if name not in topics:
             problems.append(TopicProblem("error", name, "does not exist", "run: evidence topics create"))
     for name in sources:
@@ -88,7 +89,7 @@ def topic_problems(
             if dlq := topics.get(name + DLQ_SUFFIX):
                 problems += _check_dlq(source, dlq)
     for topic in topics.values():
-        problems += _check_any(topic, brokers)
+        problems += _check_common(topic, brokers)
     return sorted(problems, key=lambda problem: ("error", "warning", "note").index(problem.severity))
 
 
@@ -101,10 +102,11 @@ def too_few_partitions(source: Topic, dlq: Topic) -> TopicProblem | None:
     return TopicProblem("error", dlq.name, message, remedy)
 
 
-def _check_any(topic: Topic, brokers: int) -> Iterator[TopicProblem]:
-    name, configs = topic.name, topic.configs
-    if lost := ", ".join(str(partition) for partition, has_leader in topic.leaders.items() if not has_leader):
-        yield TopicProblem("error", name, f"no leader for partition {lost}", "start the brokers that have it")
+def _check_common(topic: Topic, brokers: int) -> Iterator[TopicProblem]:
+    name = topic.name
+    configs = topic.configs
+    if leaderless := ", ".join(str(partition) for partition, has_leader in topic.leaders.items() if not has_leader):
+        yield TopicProblem("error", name, f"no leader for partition {leaderless}", "start the brokers that have it")
     if not configs:
         remedy = "give this user the right to describe topic configurations, or check them yourself"
         yield TopicProblem("note", name, "its configuration cannot be read", remedy)
@@ -123,10 +125,13 @@ def _check_any(topic: Topic, brokers: int) -> Iterator[TopicProblem]:
 
 
 def _check_source(topic: Topic, needed_ms: int) -> Iterator[TopicProblem]:
-    name, kept, needed = topic.name, topic.retention_ms, _hours(needed_ms)
-    if kept is not None and kept <= needed_ms:
+    name = topic.name
+    retention_ms = topic.retention_ms
+    needed = _format_hours(needed_ms)
+    if retention_ms is not None and retention_ms <= needed_ms:
         message = (
-            f"keeps records for {_hours(kept)}, but the longest metric window with the allowed lateness takes {needed}"
+            f"keeps records for {_format_hours(retention_ms)}, "
+            f"but the longest metric window with the allowed lateness takes {needed}"
         )
         yield TopicProblem("error", name, message, f"set retention.ms above {needed_ms} on {name}")
     if topic.number("retention.bytes", -1) >= 0:
@@ -136,7 +141,8 @@ def _check_source(topic: Topic, needed_ms: int) -> Iterator[TopicProblem]:
     oldest = min(topic.number(limit, needed_ms) for limit in limits)
     if oldest < needed_ms:
         message = (
-            f"refuses records older than {_hours(oldest)}, also copies of misplaced ones, which then block checkpoints"
+            f"refuses records older than {_format_hours(oldest)}, "
+            f"also copies of misplaced ones, which then block checkpoints"
         )
         yield TopicProblem("warning", name, message, f"remove message.timestamp.before.max.ms from {name}")
     if topic.configs.get("message.timestamp.type") == "LogAppendTime":
@@ -151,12 +157,13 @@ def _check_dlq(source: Topic, dlq: Topic) -> Iterator[TopicProblem]:
     if dlq.configs and source.configs and dlq.message_bytes < largest:
         message = f"accepts messages up to {dlq.message_bytes} bytes, so the largest dead letters are truncated"
         yield TopicProblem("warning", dlq.name, message, f"set max.message.bytes={largest} on {dlq.name}")
-    kept, wanted = dlq.retention_ms, source.retention_ms
-    if kept is not None and (wanted is None or kept < wanted):
-        message = f"keeps dead letters for {_hours(kept)}, less than {source.name} keeps records"
-        retention = -1 if wanted is None else DLQ_RETENTION_FACTOR * wanted
+    retention_ms = dlq.retention_ms
+    source_retention_ms = source.retention_ms
+    if retention_ms is not None and (source_retention_ms is None or retention_ms < source_retention_ms):
+        message = f"keeps dead letters for {_format_hours(retention_ms)}, less than {source.name} keeps records"
+        retention = -1 if source_retention_ms is None else DLQ_RETENTION_FACTOR * source_retention_ms
         yield TopicProblem("warning", dlq.name, message, f"set retention.ms={retention} on {dlq.name}")
 
 
-def _hours(ms: int) -> str:
+def _format_hours(ms: int) -> str:
     return f"{ms / 3_600_000:.1f} h"

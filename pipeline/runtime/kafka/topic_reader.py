@@ -64,10 +64,10 @@ class KafkaReader:
         return {} if state is None else {n: OffsetSpan(first, state.end[n]) for n, first in sorted(state.first.items())}
 
     def read(self, spans: Mapping[tuple[str, int], OffsetSpan]) -> Iterator[tuple[str, int, Sequence[Record]]]:
-        left = {TopicPartition(*at): span for at, span in spans.items() if span.first < span.end}
-        if not left:  # a consumer that is stopped at once raises CancelledError
+        remaining = {TopicPartition(*partition): span for partition, span in spans.items() if span.first < span.end}
+        if not remaining:  # a consumer that is stopped at once raises CancelledError
             return
-        fetches = self._fetches(left)
+        fetches = self._fetches(remaining)
 
         async def next_fetch() -> Fetch | None:
             return await anext(fetches, None)
@@ -76,21 +76,22 @@ class KafkaReader:
             try:
                 while fetch := loop.run(next_fetch()):
                     for part in fetch.parts():
-                        records, end = part.records, spans[fetch.place].end
+                        records = part.records
+                        end = spans[fetch.place].end
                         if part.next_offset > end:
                             records = [record for record in records if record.offset < end]
                         if records:
                             yield *fetch.place, records
             except OffsetOutOfRangeError as error:
-                lost = ", ".join(map(_place, error.args[0]))
+                lost = ", ".join(map(_format_partition, error.args[0]))
                 raise OffsetsLost(f"{lost}: unread records were deleted; run the command again") from None
             except ClientError as error:
                 raise tls_failure(self._settings) or _explain(error) from None
             finally:
                 loop.run(fetches.aclose())
 
-    async def _fetches(self, left: dict[TopicPartition, OffsetSpan]) -> AsyncGenerator[Fetch, None]:
-        """Yield fetches until all spans are read; one without records moves past offsets that have none."""
+    async def _fetches(self, remaining: dict[TopicPartition, OffsetSpan]) -> AsyncGenerator[Fetch, None]:
+        """Yield fetches until all spans are read. An empty fetch skips offsets that have no records."""
         fetch_whole_batches()
         consumer = AIOKafkaConsumer(
             **connection(self._settings),
@@ -103,22 +104,23 @@ class KafkaReader:
         )
         try:
             await consumer.start()
-            consumer.assign([*left])
-            for at, span in left.items():
-                consumer.seek(at, span.first)
-            silent_at = time.monotonic() + _TIMEOUT_S
-            while left:
-                batches = await consumer.getmany(*left, timeout_ms=_WAIT_MS)
-                for at, (first, end) in [*left.items()]:
-                    position = await consumer.position(at)
+            consumer.assign([*remaining])
+            for partition, span in remaining.items():
+                consumer.seek(partition, span.first)
+            deadline = time.monotonic() + _TIMEOUT_S
+            while remaining:
+                batches = await consumer.getmany(*remaining, timeout_ms=_WAIT_MS)
+                for partition, (first, end) in [*remaining.items()]:
+                    position = await consumer.position(partition)
                     if position > first:
-                        yield Fetch(at, first, position, batches.pop(at, ()), position, at_end=False)
-                        left[at], silent_at = OffsetSpan(position, end), time.monotonic() + _TIMEOUT_S
+                        yield Fetch(partition, first, position, batches.pop(partition, ()), position, at_end=False)
+                        remaining[partition] = OffsetSpan(position, end)
+                        deadline = time.monotonic() + _TIMEOUT_S
                     if position >= end:
-                        del left[at]
-                        consumer.pause(at)
-                if time.monotonic() >= silent_at:
-                    silent = _place(next(iter(left)))
+                        del remaining[partition]
+                        consumer.pause(partition)
+                if time.monotonic() >= deadline:
+                    silent = _format_partition(next(iter(remaining)))
                     raise KafkaUnavailable(f"no more records of {silent} within {_TIMEOUT_S:.0f} s; check the brokers")
         finally:
             await consumer.stop()
@@ -131,7 +133,7 @@ class Tail:
         self._reader = reader
         self._topic = topic
         self._look_back = look_back
-        self._next: dict[int, int] = {}
+        self._next_offsets: dict[int, int] = {}
 
     def read(self) -> Iterator[tuple[int, Sequence[Record]]]:
         """Yield the new records with their partition. After an error, the next call yields them again."""
@@ -141,14 +143,14 @@ class Tail:
 
         unread = {}
         for partition, (first, end) in spans.items():
-            start = self._next.get(partition, end - self._look_back)
+            start = self._next_offsets.get(partition, end - self._look_back)
             if not first <= start <= end:  # expired, or the topic was recreated
                 start = first
             unread[self._topic, partition] = OffsetSpan(start, end)
 
         for _, partition, records in self._reader.read(unread):
             yield partition, records
-        self._next = {partition: span.end for partition, span in spans.items()}
+        self._next_offsets = {partition: span.end for partition, span in spans.items()}
 
 
 def _explain(error: ClientError) -> KafkaError:
@@ -157,5 +159,5 @@ def _explain(error: ClientError) -> KafkaError:
     return KafkaError(f"cannot read from Kafka: {error}; ask the cluster's administrator for the right to do this")
 
 
-def _place(at: TopicPartition) -> str:
-    return f"{at.topic}/{at.partition}"
+def _format_partition(partition: TopicPartition) -> str:
+    return f"{partition.topic}/{partition.partition}"

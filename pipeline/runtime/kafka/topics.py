@@ -32,7 +32,7 @@ from pipeline.runtime.settings import Settings
 
 TIMEOUT_S: Final = 10.0
 
-_LEAST_RETENTION_MS: Final = 7 * 24 * 3_600_000  # leaves a week for repairs, however short the windows are
+_MIN_RETENTION_MS: Final = 7 * 24 * 3_600_000  # leaves a week for repairs, however short the windows are
 _PAUSE_S: Final = 0.1
 
 _TEMPORARY: Final = {  # right after a topic was created, or while a broker leaves
@@ -101,12 +101,12 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
             client.list_topics(timeout=min(1.0, timeout_s))
         except KafkaException as error:
             client.poll(0)
-            if time.monotonic() < deadline and not any(each.code() in _PERMANENT for each in errors):
+            if time.monotonic() < deadline and not any(failure.code() in _PERMANENT for failure in errors):
                 continue
             for failure in errors:
                 if failure.code() == Code._SSL:  # noqa: SLF001
                     raise TlsFailure(str(config["bootstrap.servers"]), failure.str()) from None
-            reasons = [each for each in errors if each.code() != Code._ALL_BROKERS_DOWN]  # noqa: SLF001
+            reasons = [failure for failure in errors if failure.code() != Code._ALL_BROKERS_DOWN]  # noqa: SLF001
             raise KafkaUnavailable(
                 f"no Kafka broker answers at {config['bootstrap.servers']} ({(reasons or error.args)[0].str()}); "
                 "start it, or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
@@ -119,23 +119,24 @@ def extend_dead_letter_topics(settings: Settings, names: Iterable[str], partitio
     client = await_brokers(settings.librdkafka())
     for name in names:
         [future] = client.create_partitions([NewPartitions(name, partitions)], request_timeout=TIMEOUT_S).values()
-        _answer(future, f"give {name} {partitions} partitions", forgiven=Code.INVALID_PARTITIONS)
+        _await_result(future, f"give {name} {partitions} partitions", ignored_code=Code.INVALID_PARTITIONS)
 
 
 def create_topics(
     settings: Settings, contracts: Iterable[Contract], partitions: int, replication: int
 ) -> list[CreatedTopic]:
-    """Create those of the three topics, their dead-letter topics and that of signals that do not exist; return all.
+    """Create any missing event topics, dead-letter topics and the signals topic. Return all of these topics.
 
     Existing topics are not changed, and if one of the three exists, the others get its number of partitions. A
     dead-letter topic gets the partitions of its source, and takes its largest records. With a `replication` of -1 the
     brokers use their default. Raises KafkaUnavailable, or KafkaError if they refuse.
     """
-    client, names = await_brokers(settings.librdkafka()), _names(settings)
+    client = await_brokers(settings.librdkafka())
+    names = _all_topic_names(settings)
     existing = _describe(client, names)
-    given = {existing[name].partitions for name in settings.topics if name in existing}
-    if len(given) == 1:  # the three must have the same number; a broker may have created the first by itself
-        [partitions] = given
+    partition_counts = {existing[name].partitions for name in settings.topics if name in existing}
+    if len(partition_counts) == 1:  # the three must have the same number; a broker may have created the first by itself
+        [partitions] = partition_counts
     new: list[NewTopic] = []
 
     def add(name: str, partitions: int, retention_ms: int | None, message_bytes: int) -> None:
@@ -147,25 +148,33 @@ def create_topics(
         if name not in existing:
             new.append(NewTopic(name, partitions, replication, config=configs))
 
-    retention: int | None = max(_LEAST_RETENTION_MS, 2 * _needed_ms(settings, contracts))
+    retention: int | None = max(_MIN_RETENTION_MS, 2 * _required_retention_ms(settings, contracts))
     for name in settings.topics:
-        count, kept = partitions, retention
-        largest = max(DEFAULT_MESSAGE_BYTES, settings.max_value_bytes + ENVELOPE_BYTES)
+        count = partitions
+        topic_retention = retention
+        max_bytes = max(DEFAULT_MESSAGE_BYTES, settings.max_value_bytes + ENVELOPE_BYTES)
         if source := existing.get(name):
-            count, kept, largest = source.partitions, source.retention_ms, source.message_bytes
-        add(name, count, kept, largest)
-        add(name + DLQ_SUFFIX, count, kept and DLQ_RETENTION_FACTOR * kept, largest + ENVELOPE_BYTES)
+            count = source.partitions
+            topic_retention = source.retention_ms
+            max_bytes = source.message_bytes
+        add(name, count, topic_retention, max_bytes)
+        add(
+            name + DLQ_SUFFIX,
+            count,
+            topic_retention and DLQ_RETENTION_FACTOR * topic_retention,
+            max_bytes + ENVELOPE_BYTES,
+        )
     add(settings.signals_topic, partitions, None, DEFAULT_MESSAGE_BYTES)  # few, and kept for consumers that start later
     for name, future in (client.create_topics(new, request_timeout=TIMEOUT_S) if new else {}).items():
         # another process may have created it since
-        _answer(future, f"create the topic {name}", forgiven=Code.TOPIC_ALREADY_EXISTS)
-    made = _retried(lambda: _with_leaders(client, names))
+        _await_result(future, f"create the topic {name}", ignored_code=Code.TOPIC_ALREADY_EXISTS)
+    topics = _retry_until_ready(lambda: _describe_with_leaders(client, names))
     problems = {
         problem.topic: f"{problem.message}; {problem.remedy}"
         for name in settings.topics
-        if (problem := too_few_partitions(made[name], made[name + DLQ_SUFFIX]))
+        if (problem := too_few_partitions(topics[name], topics[name + DLQ_SUFFIX]))
     }
-    return [CreatedTopic(name, made[name].partitions, name not in existing, problems.get(name, "")) for name in names]
+    return [CreatedTopic(name, topics[name].partitions, name not in existing, problems.get(name, "")) for name in names]
 
 
 def check_topics(settings: Settings, contracts: Iterable[Contract]) -> list[TopicProblem]:
@@ -173,19 +182,19 @@ def check_topics(settings: Settings, contracts: Iterable[Contract]) -> list[Topi
     client = await_brokers(settings.librdkafka())
     return topic_problems(
         settings.topics,
-        _describe(client, _names(settings)),
-        _needed_ms(settings, contracts),
+        _describe(client, _all_topic_names(settings)),
+        _required_retention_ms(settings, contracts),
         others=[settings.signals_topic],
         brokers=len(client.list_topics(timeout=TIMEOUT_S).brokers),
     )
 
 
 def describe_topics(settings: Settings) -> dict[str, Topic]:
-    """Return those of the three topics, their dead-letter topics and that of signals that exist, by name.
+    """Return the existing event topics, dead-letter topics and signals topic, by name.
 
     Raises KafkaUnavailable if no broker answers.
     """
-    return _describe(await_brokers(settings.librdkafka()), _names(settings))
+    return _describe(await_brokers(settings.librdkafka()), _all_topic_names(settings))
 
 
 def topic_offsets(settings: Settings, timeout_s: float = TIMEOUT_S) -> dict[str, TopicOffsets]:
@@ -201,13 +210,13 @@ def topic_offsets(settings: Settings, timeout_s: float = TIMEOUT_S) -> dict[str,
 
 
 def offsets_of(client: AdminClient, names: Collection[str]) -> dict[str, TopicOffsets]:
-    """Return the state of those of the topics that exist. Raises KafkaUnavailable if no broker answers."""
-    return _retried(lambda: _read_states(client, names))
+    """Return the offsets of the named topics that exist. Raises KafkaUnavailable if no broker answers."""
+    return _retry_until_ready(lambda: _read_states(client, names))
 
 
 def topic_exists(client: AdminClient, name: str) -> bool:
     """Raise KafkaUnavailable if no broker answers, and NotPermitted if this user may not know."""
-    return bool(_retried(lambda: _describe(client, [name])))
+    return bool(_retry_until_ready(lambda: _describe(client, [name])))
 
 
 def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
@@ -217,8 +226,13 @@ def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> 
     """
     client = await_brokers(settings.librdkafka())
     spec = OffsetSpec.for_timestamp(max(since_us // 1_000, 0))
-    offsets = _retried(lambda: _offsets(client, _describe(client, names).values(), spec))
-    return {(topic, partition): at for topic, those in offsets.items() for partition, at in those.items() if at >= 0}
+    offsets = _retry_until_ready(lambda: _list_offsets(client, _describe(client, names).values(), spec))
+    return {
+        (topic, partition): offset
+        for topic, by_partition in offsets.items()
+        for partition, offset in by_partition.items()
+        if offset >= 0
+    }
 
 
 def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> set[tuple[str, int]]:
@@ -246,42 +260,42 @@ def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> 
 def assigned_topics(settings: Settings) -> dict[str, set[str]]:
     """Return the other consumer groups that this user may see, each with the topics that its members read now."""
     client = await_brokers(settings.librdkafka())
-    listing = _answer(client.list_consumer_groups(request_timeout=TIMEOUT_S), "list the consumer groups")
+    listing = _await_result(client.list_consumer_groups(request_timeout=TIMEOUT_S), "list the consumer groups")
     groups = [group.group_id for group in listing.valid if group.group_id != settings.group]
     if not groups:
         return {}
     topics = {}
     for group, future in client.describe_consumer_groups(groups, request_timeout=TIMEOUT_S).items():
         with suppress(KafkaError):  # no permission for this group
-            members = _answer(future, f"describe the group {group}").members
+            members = _await_result(future, f"describe the group {group}").members
             topics[group] = {place.topic for member in members for place in member.assignment.topic_partitions}
     return topics
 
 
-def _names(settings: Settings) -> list[str]:
+def _all_topic_names(settings: Settings) -> list[str]:
     return [*(name for source in settings.topics for name in (source, source + DLQ_SUFFIX)), settings.signals_topic]
 
 
-def _needed_ms(settings: Settings, contracts: Iterable[Contract]) -> int:
+def _required_retention_ms(settings: Settings, contracts: Iterable[Contract]) -> int:
     """Return how long a record must be kept: for the longest metric window and the allowed lateness."""
     longest_us = max((contract.window_us for contract in contracts), default=0)
     return math.ceil((longest_us + settings.allowed_lateness) / 1_000)
 
 
 def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
-    """Return those of the topics that exist."""
+    """Describe the named topics, omitting any that do not exist."""
     answers = {
-        name: _answer(future, f"describe the topic {name}", forgiven=Code.UNKNOWN_TOPIC_OR_PART)
+        name: _await_result(future, f"describe the topic {name}", ignored_code=Code.UNKNOWN_TOPIC_OR_PART)
         for name, future in client.describe_topics(TopicCollection([*names]), request_timeout=TIMEOUT_S).items()
     }
-    found = {name: topic for name, topic in answers.items() if topic is not None}
-    resources = [ConfigResource(ResourceType.TOPIC, name) for name in found]
+    existing = {name: topic for name, topic in answers.items() if topic is not None}
+    resources = [ConfigResource(ResourceType.TOPIC, name) for name in existing]
     configs: dict[str, dict[str, str]] = {}
     for resource, future in (
         client.describe_configs(resources, request_timeout=TIMEOUT_S) if resources else {}
     ).items():
         with suppress(KafkaError, KafkaUnavailable):  # a worker does not need the right to read it
-            entries = _answer(future, f"read the configuration of {resource.name}")
+            entries = _await_result(future, f"read the configuration of {resource.name}")
             configs[resource.name] = {name: entry.value for name, entry in entries.items() if entry.value is not None}
     return {
         name: Topic(
@@ -291,11 +305,11 @@ def _describe(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
             configs.get(name, {}),
             min(len(partition.replicas) for partition in topic.partitions),
         )
-        for name, topic in found.items()
+        for name, topic in existing.items()
     }
 
 
-def _with_leaders(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
+def _describe_with_leaders(client: AdminClient, names: Iterable[str]) -> dict[str, Topic]:
     """Describe topics that were just created; raises _ClusterNotReady until each has its leaders."""
     topics = _describe(client, names)
     for name in names:
@@ -308,46 +322,47 @@ def _read_states(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOf
     topics = _describe(client, names)
     if not topics:
         return {}
-    first = _offsets(client, topics.values(), OffsetSpec.earliest())
-    end = _offsets(client, topics.values(), OffsetSpec.latest())
+    first = _list_offsets(client, topics.values(), OffsetSpec.earliest())
+    end = _list_offsets(client, topics.values(), OffsetSpec.latest())
     return {
         name: TopicOffsets(topic.topic_id, topic.partitions, first[name], end[name]) for name, topic in topics.items()
     }
 
 
-def _offsets(client: AdminClient, topics: Iterable[Topic], spec: OffsetSpec) -> dict[str, dict[int, int]]:
-    asked = {TopicPartition(topic.name, partition): spec for topic in topics for partition in topic.leaders}
-    futures = client.list_offsets(asked, isolation_level=IsolationLevel.READ_COMMITTED, request_timeout=TIMEOUT_S)
+def _list_offsets(client: AdminClient, topics: Iterable[Topic], spec: OffsetSpec) -> dict[str, dict[int, int]]:
+    requests = {TopicPartition(topic.name, partition): spec for topic in topics for partition in topic.leaders}
+    futures = client.list_offsets(requests, isolation_level=IsolationLevel.READ_COMMITTED, request_timeout=TIMEOUT_S)
     offsets: dict[str, dict[int, int]] = {}
-    for at, future in futures.items():
-        answer = _answer(future, f"read the offsets of {at.topic} partition {at.partition}")
-        offsets.setdefault(at.topic, {})[at.partition] = answer.offset
+    for location, future in futures.items():
+        answer = _await_result(future, f"read the offsets of {location.topic} partition {location.partition}")
+        offsets.setdefault(location.topic, {})[location.partition] = answer.offset
     return offsets
 
 
-def _answer(future: Future[Any], what: str, forgiven: int | None = None) -> Any:  # noqa: ANN401  # the client is untyped
-    """Return the answer, or None for an error with the code that is forgiven."""
+def _await_result(future: Future[Any], action: str, ignored_code: int | None = None) -> Any:  # noqa: ANN401  # the client is untyped
+    """Return the result of a request, or None if it failed with `ignored_code`."""
     try:
         return future.result()
     except KafkaException as error:
-        fault, code = error.args[0], error.args[0].code()
-        if code == forgiven:
+        fault = error.args[0]
+        code = error.args[0].code()
+        if code == ignored_code:
             return None
         if code == Code.TOPIC_AUTHORIZATION_FAILED:
-            raise NotPermitted(f"cannot {what}: {fault.str()}; {_REMEDIES[KafkaError]}") from None
+            raise NotPermitted(f"cannot {action}: {fault.str()}; {_REMEDIES[KafkaError]}") from None
         kind = _ClusterNotReady if code in _TEMPORARY else KafkaUnavailable if code in _NO_ANSWER else KafkaError
-        raise kind(f"cannot {what}: {fault.str()}; {_REMEDIES[kind]}") from None
+        raise kind(f"cannot {action}: {fault.str()}; {_REMEDIES[kind]}") from None
 
 
-def _retried(ask: Callable[[], _T]) -> _T:
+def _retry_until_ready(request: Callable[[], _T]) -> _T:
     """Repeat the request while the cluster elects leaders, for at most `TIMEOUT_S`.
 
-    `ask` must describe its topics each time: a deleted topic gives the same error as one without a leader yet.
+    `request` must describe its topics each time: a deleted topic gives the same error as a topic without a leader.
     """
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         try:
-            return ask()
+            return request()
         except _ClusterNotReady:
             if time.monotonic() >= deadline:
                 raise
