@@ -129,7 +129,7 @@ def hours_to_signal(release: Release, rng: np.random.Generator) -> float:
     )
     stretch = TimeRange(0, 0)
     for until in [*range(DAY, release.onset + 1, DAY), *range(release.onset, release.onset + _PATIENCE + 1, 2 * HOUR)]:
-        recent = seen.at((seen.time >= stretch.until - detector.reach) & (seen.time < until))
+        recent = seen.at((seen.time >= stretch.until - detector.lookback) & (seen.time < until))
         stretch = stretch._replace(since=stretch.until, until=until)
         settled = dict[Scope, SavedState]()
         looks = stretch if until > release.onset else stretch._replace(since=until - detector.interval)

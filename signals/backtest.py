@@ -1,4 +1,4 @@
-"""What the rollback rules of a flag file would have done in the past, with the code that workers run."""
+"""Shows what a flag file's rollback rules would have done in the past, using the same code as workers."""
 
 import math
 from bisect import bisect_left
@@ -36,11 +36,11 @@ from unit_metrics.warehouse.observations import add_table_rows
 
 Json = dict[str, Any]
 
-_BATCH: Final = 250_000  # events that are in memory with all their columns
-_SEARCH_LOOKS: Final = 100  # for each other margin of a comparison; a look tests all open cohorts, so few are enough
-_POINTS: Final = 240  # of a curve
+_BATCH_ROWS: Final = 250_000  # events that are in memory with all their columns
+_SEARCH_LOOKS: Final = 100  # per alternative margin; each look tests all open cohorts, so a few looks are enough
+_MAX_CHART_POINTS: Final = 240
 
-_OF_FLAG: Final = """
+_FLAG_EVENTS_SQL: Final = """
     SELECT {columns}, NULL::TIMESTAMPTZ AS record_time  -- all have arrived by now
     FROM (
         FROM events
@@ -59,28 +59,28 @@ class History:
     since: int
     """When the first event happened, in µs."""
     until: int
-    """The end of the last window: up to then the rules were evaluated, or events came."""
+    """The end of the last window: the last event or the last evaluation of the rules, whichever is later."""
     events: int
     seen: Mapping[str, Observations]
-    """By the name of a rule: what it needs of the events."""
+    """The observations that each rule needs, by rule name."""
     known_until: Mapping[str, int]
-    """By the name of a rule that reads tables of the warehouse: up to when they are complete."""
+    """For each rule that reads warehouse tables, the time up to which the tables are complete."""
 
     def input_of(self, detector: Detector[Any]) -> tuple[Observations, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
-        seen = self.seen[detector.name]
+        observations = self.seen[detector.name]
         one_in = 1
         if isinstance(detector, Comparison):
-            at_once = len(seen) * min(detector.reach / (self.until - self.since), 1)
-            one_in = max(math.ceil(at_once / MAX_EVENTS), 1)
-            seen = sampled(seen, one_in)
+            events_in_memory = len(observations) * min(detector.lookback / (self.until - self.since), 1)
+            one_in = max(math.ceil(events_in_memory / MAX_EVENTS), 1)
+            observations = sampled(observations, one_in)
         known_until = self.known_until.get(detector.name, NEVER)
-        return seen, TimeRange(self.since, self.until, one_in=one_in, known_until=known_until)
+        return observations, TimeRange(self.since, self.until, one_in=one_in, known_until=known_until)
 
     def watches(self, detector: Detector[Any]) -> list[Watch]:
-        """Return what a rule sees of the whole flag, or of each variation that had traffic."""
-        watches = [*detector.watch(*self.input_of(detector))]
-        return [watch for watch in watches if watch.units.any()] or watches
+        """Return a rule's series for the whole flag, or for each variation that had traffic."""
+        all_series = [*detector.watch(*self.input_of(detector))]
+        return [series for series in all_series if series.units.any()] or all_series
 
 
 def latest_contract(lake: str | Path, flag_key: str) -> Contract:
@@ -100,18 +100,24 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
     versions = {contract.version: contract for contract in stored_contracts(storage, (), flag_key)}
     current = versions.get(version, detectors[0].contract)
     detectors = [
-        each.without_other_tests(versions.values(), current) if isinstance(each, AgainstControl) else each
-        for each in detectors
+        detector.without_other_tests(versions.values(), current) if isinstance(detector, AgainstControl) else detector
+        for detector in detectors
     ]
 
     parts: dict[str, list[Observations]] = {detector.name: [] for detector in detectors}
-    first, last, events = until, since, 0
+    first = until
+    last = since
+    events = 0
     with closing(connect(lake, flag=flag_key, flag_views=False)) as connection:
         try:
             names = ", ".join(map(quoted, columns_of_all(detectors) - {"record_time"}))
-            for table in _read(connection, _OF_FLAG.format(columns=names, flag=literal(flag_key)), since, until):
+            for table in _read(
+                connection, _FLAG_EVENTS_SQL.format(columns=names, flag=literal(flag_key)), since, until
+            ):
                 times = pc.min_max(table["event_time"].cast(pa.int64())).as_py()
-                first, last, events = min(first, times["min"]), max(last, times["max"]), events + len(table)
+                first = min(first, times["min"])
+                last = max(last, times["max"])
+                events = events + len(table)
                 for detector in detectors:
                     parts[detector.name].append(detector.observe(table))
             readers = [detector for detector in detectors if detector.reads_tables]
@@ -121,47 +127,58 @@ def read_history(lake: str | Path, detectors: Sequence[Detector[Any]], version: 
         except duckdb.Error as error:
             raise explained(str(lake), error) from None
 
-    seen = {detector.name: together(parts.pop(detector.name)) for detector in detectors}
+    observations = {detector.name: together(parts.pop(detector.name)) for detector in detectors}
     known_until = {}
-    for each in detectors:
-        if isinstance(each, AgainstControl) and each.reads_warehouse:
-            seen[each.name], known_until[each.name] = add_table_rows(str(lake), each.metric, seen[each.name], until)
+    for detector in detectors:
+        if isinstance(detector, AgainstControl) and detector.reads_warehouse:
+            observations[detector.name], known_until[detector.name] = add_table_rows(
+                str(lake), detector.metric, observations[detector.name], until
+            )
     evaluated = SignalStore(storage).evaluated_through() or 0  # silence continues after the last event
-    return History(first, max(last + STEP, min(evaluated, until)), events, seen, known_until)
+    return History(first, max(last + STEP, min(evaluated, until)), events, observations, known_until)
 
 
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
     """Yield the events of a span of time."""
     span = "event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)"
-    return map(pa.table, connection.sql(f"FROM ({query}) WHERE {span}", params=[since, until]).to_arrow_reader(_BATCH))
+    return map(
+        pa.table, connection.sql(f"FROM ({query}) WHERE {span}", params=[since, until]).to_arrow_reader(_BATCH_ROWS)
+    )
 
 
 def backtest(detectors: Sequence[Detector[Any]], history: History) -> Json:
-    """Return for each rule when it would have fired, how close it came, and which bound would have been quiet."""
+    """Return for each rule when it would have fired, how close it came, and which threshold would not have fired."""
     return {
         "flag_key": detectors[0].contract.flag_key,
         "file": detectors[0].contract.file,
         "from": format_time(history.since),
         "until": format_time(history.until),
         "events": history.events,
-        "rules": [_rule(detector, history) for detector in detectors],
+        "rules": [_backtest_rule(detector, history) for detector in detectors],
     }
 
 
-def _rule(detector: Detector[Any], history: History) -> Json:
-    scale, watches = detector.scale(), history.watches(detector)
-    has_fired = any(watch.fires.any() for watch in watches)
+def _backtest_rule(detector: Detector[Any], history: History) -> Json:
+    scale = detector.scale()
+    all_series = history.watches(detector)
+    has_fired = any(series.fires.any() for series in all_series)
     changes = episodes(detector, *history.input_of(detector), {}) if has_fired else ()
     signals = {signal.id: signal for signal in changes}  # as they were in the end
-    units = max((int(watch.units.max()) for watch in watches), default=0)
+    units = max((int(series.units.max()) for series in all_series), default=0)
 
     worst = min if scale.worse == "below" else max
-    curves, reached = [], []
-    for watch in watches:
-        points = _points(watch.until, watch.curve, worst)
-        curves.append({"variation": watch.variation, "segment": watch.segment, "points": points})
-        reached += [(point["value"], watch.variation) for point in points if point["value"] is not None]
-    value, variation = worst(reached, key=lambda point: point[0], default=(None, None))
+    curves = []
+    measurements = []
+    for series in all_series:
+        points = _downsample(series.until, series.curve, worst)
+        curves.append({"variation": series.variation, "segment": series.segment, "points": points})
+        measurements += [(point["value"], series.variation) for point in points if point["value"] is not None]
+    value, variation = worst(measurements, key=lambda point: point[0], default=(None, None))
+
+    quiet_bound = (
+        _find_quiet_bound(detector, scale.bounds, history, has_fired=has_fired) if units >= scale.units else None
+    )
+    fired = sorted(signals.values(), key=lambda signal: signal.time)
     return {
         "name": detector.name,
         "title": scale.title,
@@ -172,34 +189,37 @@ def _rule(detector: Detector[Any], history: History) -> Json:
         "minimum_units": scale.units,
         "most_units": units,
         "reached": {"value": value, "variation": variation},
-        "quiet": _quiet(detector, scale.bounds, history, has_fired=has_fired) if units >= scale.units else None,
-        "fired": [
-            signal.model_dump(mode="json", by_alias=True)
-            for signal in sorted(signals.values(), key=lambda each: each.time)
-        ],
+        "quiet": quiet_bound,
+        "fired": [signal.model_dump(mode="json", by_alias=True) for signal in fired],
         "curves": curves,
     }
 
 
-def _points(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[Json]:
+def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[Json]:
     """Return few enough points for a chart, each the worst of some consecutive values."""
     points = []
-    for rows in np.array_split(np.arange(len(values)), min(_POINTS, len(values))):
-        known = rows[np.isfinite(values[rows])].tolist()
-        row = worst(known, key=values.__getitem__, default=rows[-1])
-        points.append({"at": format_time(int(until[row])), "value": float(f"{values[row]:.4g}") if known else None})
+    for rows in np.array_split(np.arange(len(values)), min(_MAX_CHART_POINTS, len(values))):
+        finite_rows = rows[np.isfinite(values[rows])].tolist()
+        row = worst(finite_rows, key=values.__getitem__, default=rows[-1])
+        points.append(
+            {"at": format_time(int(until[row])), "value": float(f"{values[row]:.4g}") if finite_rows else None}
+        )
     return points
 
 
-def _quiet(detector: Detector[Any], bounds: Sequence[float], history: History, *, has_fired: bool) -> float | None:
-    """Return the strictest of these bounds with which the rule would not have fired; that of silence in µs."""
-    seen, time_range = history.input_of(detector)
+def _find_quiet_bound(
+    detector: Detector[Any], bounds: Sequence[float], history: History, *, has_fired: bool
+) -> float | None:
+    """Return the strictest of these thresholds at which the rule would not have fired. Durations are in µs."""
+    observations, time_range = history.input_of(detector)
 
     def is_quiet(bound: float) -> bool:
         if bound == detector.bound:
             return not has_fired
-        other = detector.with_rule(**{detector.bound_field: bound})
-        return not any(watch.fires.any() for watch in other.watch(seen, time_range._replace(most_looks=_SEARCH_LOOKS)))
+        variant = detector.with_rule(**{detector.bound_field: bound})
+        return not any(
+            series.fires.any() for series in variant.watch(observations, time_range._replace(most_looks=_SEARCH_LOOKS))
+        )
 
-    place = bisect_left(bounds, True, key=is_quiet)  # noqa: FBT003
-    return bounds[place] if place < len(bounds) else None
+    index = bisect_left(bounds, True, key=is_quiet)  # noqa: FBT003
+    return bounds[index] if index < len(bounds) else None

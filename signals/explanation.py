@@ -14,9 +14,9 @@ from signals.signal import Signal
 from sinks.sql_text import literal
 from unit_metrics.views import reading
 
-_BEFORE: Final = 6  # windows before the signal that are shown
-_AFTER: Final = 2
-_MOST_TRACES: Final = 5
+_WINDOWS_BEFORE: Final = 6  # windows before the signal that are shown
+_WINDOWS_AFTER: Final = 2
+_MAX_TRACES: Final = 5
 
 _TRACES: Final = """\
 {units}, affected AS (
@@ -37,7 +37,7 @@ SELECT unit_id, trace_id
 FROM exposed JOIN affected USING (unit_id)
 WHERE harm IS NOT NULL
 ORDER BY harm DESC, event_time DESC
-LIMIT {most}"""
+LIMIT {limit}"""
 
 
 def explanation(lake: str | Path, signal: Signal) -> dict[str, Any]:
@@ -46,32 +46,33 @@ def explanation(lake: str | Path, signal: Signal) -> dict[str, Any]:
     Rule and query are None if the rule no longer exists. A severe issue has `incidents` too.
     """
     contract = latest_contract(lake, signal.flag_key)
-    found: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
+    details: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
     for detector in detectors_of(contract):
         if detector.name == signal.rule:
-            found = _of_rule(lake, signal, detector)
-    return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **found}
+            details = _explain_rule(lake, signal, detector)
+    return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **details}
 
 
-def _of_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[str, Any]:
+def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[str, Any]:
     bound = signal.evidence.bound
     if bound is not None and detector.bound is not None:  # the file may have another bound today, or kind of rule
         detector = detector.with_rule(**{detector.bound_field: bound})
     length = min(signal.evidence.until - signal.evidence.since, DAY)
-    since, until = signal.time - _BEFORE * length, signal.time + _AFTER * length
+    since = signal.time - _WINDOWS_BEFORE * length
+    until = signal.time + _WINDOWS_AFTER * length
     since = min(since, signal.evidence.since) - wait_of(signal)
     history = read_history(lake, [detector], detector.contract.version, since, until)
     history = replace(history, until=max(history.until, signal.time))
     traces: list[tuple[str, str]] = []
-    if affected := detector.affected(signal):
+    if affected := detector.harm_sql(signal):
         query = traces_query(signal, *affected)
         with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
             traces = rows
 
-    incidents = _incidents(lake, signal, detector) if isinstance(detector, SevereIssue) else None
+    incidents = _read_incidents(lake, signal, detector) if isinstance(detector, SevereIssue) else None
     if incidents:
         traced = {report["unit_id"]: report["trace_id"] for report in incidents["first"] if report["trace_id"]}
-        traces = [*traced.items()][:_MOST_TRACES]
+        traces = [*traced.items()][:_MAX_TRACES]
     return {
         "incidents": incidents,
         "rule": backtest([detector], history)["rules"][0] if history.events else None,
@@ -80,7 +81,7 @@ def _of_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> dict[
     }
 
 
-def _incidents(lake: str | Path, signal: Signal, detector: SevereIssue) -> dict[str, Any] | None:
+def _read_incidents(lake: str | Path, signal: Signal, detector: SevereIssue) -> dict[str, Any] | None:
     """Return how many reports and units a severe issue has, and the first reports; None before their checkpoint."""
     query = detector.incidents_query(signal)
     with reading(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
@@ -92,11 +93,11 @@ def _incidents(lake: str | Path, signal: Signal, detector: SevereIssue) -> dict[
 
 
 def traces_query(signal: Signal, units: str, harm: str) -> str:
-    """Return a query for the traces of the units that are affected most, as `Detector.affected` defines them."""
+    """Return a query for the traces of the most affected units. `units` and `harm` come from `Detector.harm_sql`."""
     return _TRACES.format(
         units=units,
         harm=harm,
-        most=_MOST_TRACES,
+        limit=_MAX_TRACES,
         flag=literal(signal.flag_key),
         variation=literal(signal.variation or ""),
         until=format_time(signal.evidence.until),

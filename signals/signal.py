@@ -21,7 +21,7 @@ RuleKind = Literal["severe_issue", "telemetry_missing", "metric", "fallbacks", "
 Severity = Literal["warning", "severe"]
 
 TARGET_IS_HEALTHIER: Final = "target_is_healthier"
-"""Among the numbers of a threshold rule's signal: 1 or 0. Absent if the rollback's target had no traffic."""
+"""A key of a threshold signal's numbers, with the value 1 or 0. Absent if the rollback target had no traffic."""
 
 _ID_LENGTH: Final = 16  # hexadecimal digits
 
@@ -35,7 +35,7 @@ Time = Annotated[
 
 
 class Scope(NamedTuple):
-    """What a signal is about. While one is open, there is no other with the same scope."""
+    """The subject of a signal. At most one signal per scope is open at a time."""
 
     flag_key: str
     rule: str

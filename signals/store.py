@@ -1,11 +1,11 @@
-"""The rollback signals in the lake: which are open, which have ended, and which of that was published.
+"""Stores rollback signals in the lake, and tracks which have ended and which were published.
 
-The signals of a scope are numbered, and each number is a file that is created once. So workers that die, or find the
-same harm at the same time, raise it once. The end of a signal is a second file. An empty file beside each says that it
-was published; what lacks one is published again.
+The signals of a scope are numbered, and each number is a file that is created once. So a signal is raised once, even if
+workers die or find the same harm at the same time. The end of a signal is a second file. An empty marker file beside
+each of the two says that it was published; a file without a marker is published again.
 
-A severe issue also holds its release after it has ended, until someone acknowledges it. The worker that ends one marks
-it as held, so signals that versions before 0.2.0 ended need no acknowledgement.
+A severe issue holds its release even after its signal has ended, until someone acknowledges it. The worker that ends
+the signal marks it as held, so signals that were ended by versions before 0.2.0 need no acknowledgement.
 """
 
 import hashlib
@@ -36,8 +36,8 @@ _ACKNOWLEDGED: Final = ".acknowledged"
 _TAGGED: Final = re.compile(rf"{_DIRECTORY}/([0-9a-f]+)_")
 """Names begin with the tag of their flag since 0.2.0, so that a reader can skip those of other flags."""
 
-_LASTED: Final = DAY
-"""How long signals count whose file is named by their ID: earlier versions wrote them once a day, without an end."""
+_LEGACY_DURATION: Final = DAY
+"""The assumed duration of a signal whose file is named by its ID. Earlier versions wrote these daily, with no end."""
 
 
 class Acknowledgement(BaseModel, frozen=True):
@@ -53,7 +53,7 @@ class Review(NamedTuple):
 
     signal: Signal
     acknowledgement: Acknowledgement | None
-    """None while it awaits one."""
+    """None until someone acknowledges the issue."""
 
 
 class SignalStore:
@@ -62,7 +62,7 @@ class SignalStore:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._files: dict[str, Signal] = {}
-        """What was read or written, by file name without suffix; `.ended` stays, as that is another state."""
+        """Cached signals, by file name without `.json`. The end of a signal has its own entry, with `.ended`."""
 
     def all(self, flag_key: str | None = None) -> list[Signal]:
         """Return the signals of a flag, or of all flags, as they are now, oldest first. Raises DamagedFile."""
@@ -89,13 +89,16 @@ class SignalStore:
         self._storage.create_once(name, acknowledgement.model_dump_json().encode())
 
     def newest(self, flag_key: str, rule: str) -> dict[Scope, Signal]:
-        """Return the open signal of each scope of a rule, or else the last one that ended; `all` reads them before."""
-        found = [signal for signal in self.known() if (signal.flag_key, signal.rule) == (flag_key, rule)]
-        found.sort(key=lambda signal: (signal.ended is None, signal.ended or signal.time))
-        return {signal.scope: signal for signal in found}
+        """Return the open signal, or else the last ended signal, of each scope of a rule.
+
+        Call `all` first to refresh.
+        """
+        signals = [signal for signal in self.known() if (signal.flag_key, signal.rule) == (flag_key, rule)]
+        signals.sort(key=lambda signal: (signal.ended is None, signal.ended or signal.time))
+        return {signal.scope: signal for signal in signals}
 
     def add(self, signal: Signal) -> bool:
-        """Raise a signal, durably; return whether this call did. One whose harm has a signal is not raised again."""
+        """Store a new signal, unless a known signal covers the same harm. Return whether this call stored it."""
         while True:
             name = self._next_name(signal.scope)  # first, so that a thread that is faster from here on takes this name
             if self.covers(signal):
@@ -106,7 +109,7 @@ class SignalStore:
             self._read([name + _SUFFIX])  # of a worker that was faster
 
     def end(self, signal: Signal) -> bool:
-        """Record that a signal has ended, durably; return whether this call did, and the lake has the signal."""
+        """Store the end of a signal. Return False if the signal is unknown, or its end was already stored."""
         if not self.has(signal):
             return False
         name = self._name(signal) + _ENDED
@@ -124,7 +127,7 @@ class SignalStore:
         return self.add(signal) if signal.ended is None else self.end(signal)
 
     def unsent(self) -> list[Signal]:
-        """Return what is not marked as published: signals, and their ends. The oldest is first. Raises DamagedFile."""
+        """Return the signals and ends that are not marked as published, oldest first. Raises DamagedFile."""
         names = self._storage.list(_DIRECTORY)
         self._read(names)
         sent = {name.removesuffix(_SENT) for name in names if name.endswith(_SENT)}
@@ -172,20 +175,20 @@ class SignalStore:
         for name, signal in files.items():
             if name + _ENDED not in files:
                 is_daily = name.endswith(f"/{signal.id}")
-                yield signal.model_copy(update={"ended": signal.time + _LASTED}) if is_daily else signal
+                yield signal.model_copy(update={"ended": signal.time + _LEGACY_DURATION}) if is_daily else signal
 
     def has(self, signal: Signal) -> bool:
         """Return whether a signal with this ID is known."""
         return any(known.id == signal.id for known in self.known())
 
     def covers(self, signal: Signal) -> bool:
-        """Return whether the harm of a signal belongs to one that is known."""
-        return any(
-            known.time - QUIET <= signal.time
-            and (known.ended is None or signal.time <= max(known.ended - QUIET, known.time))
-            for known in self.known()
-            if known.scope == signal.scope
-        )
+        """Return whether a known signal already reports the same harm."""
+        for known in self.known():
+            if known.scope != signal.scope or signal.time < known.time - QUIET:
+                continue
+            if known.ended is None or signal.time <= max(known.ended - QUIET, known.time):
+                return True
+        return False
 
     def _name(self, signal: Signal) -> str:
         return next(name for name, known in self._files.copy().items() if known.id == signal.id).removesuffix(_ENDED)
@@ -199,11 +202,11 @@ class SignalStore:
 
     def _read(self, names: Iterable[str]) -> None:
         for name in names:
-            known = name.removesuffix(_SUFFIX)
-            if not name.endswith((_SUFFIX, _ENDED)) or known in self._files:
+            key = name.removesuffix(_SUFFIX)
+            if not name.endswith((_SUFFIX, _ENDED)) or key in self._files:
                 continue
             try:
                 # Later versions may add fields.
-                self._files[known] = Signal.model_validate_json(self._storage.read(name), extra="ignore")
+                self._files[key] = Signal.model_validate_json(self._storage.read(name), extra="ignore")
             except ValidationError as error:
                 raise DamagedFile(f"{name} was changed after it was written; delete it to raise it again") from error

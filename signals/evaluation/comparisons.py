@@ -1,7 +1,7 @@
 """Evaluates the rules that compare with control: every five minutes of event time, and segments and tables hourly.
 
-The events of the last days are in memory, and are read again after a restart. What earlier units have shown is eight
-numbers per rule and candidate, which the lake keeps.
+The events of the last days are in memory, and are read again after a restart. The evidence from older units is
+summarised in eight numbers per rule and candidate, which are stored in the lake.
 """
 
 import hashlib
@@ -36,27 +36,27 @@ log = logging.getLogger(__name__)
 
 _DIRECTORY: Final = "comparisons"
 
-_LONGEST_GAP: Final = 10 * MINUTE
-"""Of event time between two calls. After a longer one, another worker may have evaluated the rules."""
+_MAX_GAP: Final = 10 * MINUTE
+"""If more event time than this passes between two calls, another worker may have evaluated the rules meanwhile."""
 
 
 class _Record(msgspec.Struct, frozen=True):
-    """What the lake keeps of a rule and candidate."""
+    """The stored state of one rule for one candidate."""
 
     routes: str
-    """What both variations ran. Units from before a change say nothing about the new routes."""
+    """The routes of both variations. Units from before a change say nothing about the new routes."""
     question: str
     """The metric and the margin. After a change, the units in memory are evaluated again."""
     state: SavedState = msgspec.field(name="carried")
     version: str = ""
-    """Of the flag file; records of 0.3.0 and earlier have none."""
+    """The version of the flag file; empty in records of 0.3.0 and earlier."""
 
 
 class ComparisonEvaluator:
     """Compares each candidate with control, as a whole and in segments."""
 
     def __init__(self, storage: Storage, signals: SignalStore, lake: str = ".") -> None:
-        """`lake` is the location below which tables with a relative path are."""
+        """Relative paths of warehouse tables are resolved against `lake`."""
         self._storage = storage
         self._signals = signals
         self._lake = lake
@@ -65,12 +65,12 @@ class ComparisonEvaluator:
         self._contracts: Sequence[Contract] = ()
         self._versions: dict[str, Contract] = {}
         self._records: dict[Scope, _Record] = {}
-        self._looked: dict[AgainstControl[Any], int] = {}
+        self._last_looks: dict[AgainstControl[Any], int] = {}
         """When each rule last looked, in µs; 0 before its first look."""
         self.evaluated: Mapping[tuple[str, Rules], int] = {
-            (each.flag, each.rules): each.evaluated_through
-            for each in read_progress(storage)
-            if each.rules == "segment" and each.evaluated_through is not None
+            (progress.flag, progress.rules): progress.evaluated_through
+            for progress in read_progress(storage)
+            if progress.rules == "segment" and progress.evaluated_through is not None
         }
         """By flag and kind of rule: the event time up to which they were evaluated, in µs. Never changed in place."""
 
@@ -79,35 +79,43 @@ class ComparisonEvaluator:
 
         All partitions are read up to `until`, in µs. Raises StorageUnavailable or FileNotFoundError; retry later.
         """
-        if until - self._read_until > _LONGEST_GAP:
+        if until - self._read_until > _MAX_GAP:
             self._records.clear()
         self._read_until = until
         if contracts != self._contracts:
-            self._use(contracts)
+            self._set_contracts(contracts)
 
         try:
-            if due := [detector for detector, looked in self._looked.items() if looked < _last_look(detector, until)]:
+            if due := [
+                detector
+                for detector, last_look in self._last_looks.items()
+                if last_look < _latest_due_look(detector, until)
+            ]:
                 yield from self._take_looks(due, until)
         finally:
             self._note_progress(until)
 
-    def _use(self, contracts: Sequence[Contract]) -> None:
+    def _set_contracts(self, contracts: Sequence[Contract]) -> None:
         detectors = [
-            each for contract in contracts for each in detectors_of(contract) if isinstance(each, AgainstControl)
+            detector
+            for contract in contracts
+            for detector in detectors_of(contract)
+            if isinstance(detector, AgainstControl)
         ]
         versions = stored_contracts(self._storage, ()) if detectors else []
         self._versions = {contract.version: contract for contract in versions}
-        self._looked = {
-            each.without_other_tests(versions, each.contract): self._looked.get(each, 0) for each in detectors
+        self._last_looks = {
+            detector.without_other_tests(versions, detector.contract): self._last_looks.get(detector, 0)
+            for detector in detectors
         }
         self._contracts = contracts
 
     def _take_looks(self, due: Sequence[AgainstControl[Any]], until: int) -> Iterator[Signal]:
-        """Evaluate some rules, the frequent ones first. One that fails does not stop the others."""
-        events = self._recent.read(newest_manifests(self._storage), [*self._looked], until)
+        """Evaluate the due rules, most frequent first. A rule that fails does not stop the others."""
+        events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until)
         for detector in sorted(due, key=lambda detector: (detector.reads_warehouse, detector.interval)):
             try:
-                yield from self._look(detector, events[detector], _last_look(detector, until))
+                yield from self._evaluate_rule(detector, events[detector], _latest_due_look(detector, until))
             except UnreadableTable as error:
                 log.warning("cannot evaluate the rule %s of %s: %s", detector.name, detector.contract.flag_key, error)
             except (EvidenceError, FileNotFoundError):
@@ -115,29 +123,29 @@ class ComparisonEvaluator:
             except Exception:
                 log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)
 
-    def _look(self, detector: AgainstControl[Any], seen: Observations, look: int) -> Iterator[Signal]:
+    def _evaluate_rule(self, detector: AgainstControl[Any], observations: Observations, look: int) -> Iterator[Signal]:
         records = self._read_records(detector, look) if isinstance(detector, Comparison) else {}
-        known = self._signals.newest(detector.contract.flag_key, detector.name)
+        latest_signals = self._signals.newest(detector.contract.flag_key, detector.name)
         states = {scope: record.state for scope, record in records.items()}
         time_range = TimeRange(look - detector.interval, look, one_in=self._recent.one_in(detector), states=states)
-        if detector.reads_warehouse and len(seen):
-            seen, known_until = add_table_rows(self._lake, detector.metric, seen, self._read_until)
+        if detector.reads_warehouse and len(observations):
+            observations, known_until = add_table_rows(self._lake, detector.metric, observations, self._read_until)
             time_range = time_range._replace(known_until=known_until)
 
         settled: dict[Scope, SavedState] = {}
-        yield from filter(self._signals.record, episodes(detector, seen, time_range, known, settled))
+        yield from filter(self._signals.record, episodes(detector, observations, time_range, latest_signals, settled))
 
-        if self._looked[detector] // HOUR < look // HOUR:
+        if self._last_looks[detector] // HOUR < look // HOUR:
             for scope, state in settled.items():
                 self._save(scope, msgspec.structs.replace(records[scope], state=state))
-        self._looked[detector] = look
+        self._last_looks[detector] = look
 
     def _note_progress(self, until: int) -> None:
         """Advance each flag and kind of rule whose rules have no look due."""
         is_due: dict[tuple[str, Rules], bool] = {}
-        for detector, looked in self._looked.items():
+        for detector, last_look in self._last_looks.items():
             key = detector.contract.flag_key, kind_of_rule(detector.rule)
-            is_due[key] = is_due.get(key, False) or looked < _last_look(detector, until)
+            is_due[key] = is_due.get(key, False) or last_look < _latest_due_look(detector, until)
 
         evaluated = {key: time for key, time in self.evaluated.items() if key in is_due}
         for (flag, rules), is_behind in is_due.items():
@@ -148,13 +156,16 @@ class ComparisonEvaluator:
         self.evaluated = evaluated
 
     def _read_records(self, detector: Comparison, look: int) -> dict[Scope, _Record]:
-        """Return what still holds of the earlier units of each candidate, given the flag file as it is now."""
-        contract, records = detector.contract, {}
+        """Return each candidate's saved state, resetting it if the routes, the metric or the margin have changed."""
+        contract = detector.contract
+        records = {}
         parts = [replace(part, role="other", margin=None) for part in detector.metric.parts]
         for candidate in detector.candidates:
             routes = [contract.variations[name] for name in (str(contract.control), candidate)]
             record = _Record(
-                routes=json.dumps([(each.model_route, each.prompt_version, each.retrieval_profile) for each in routes]),
+                routes=json.dumps(
+                    [(route.model_route, route.prompt_version, route.retrieval_profile) for route in routes]
+                ),
                 question=repr((*parts, detector.rule.worse_by)),
                 state=SavedState(0),
                 version=contract.version,
@@ -162,8 +173,12 @@ class ComparisonEvaluator:
             scope = detector.scope(candidate)
             saved = self._records.get(scope) or self._load(scope) or record
 
-            before = self._versions.get(saved.version)
-            is_same_test = is_shared_change(before, contract, candidate) if before else saved.routes == record.routes
+            saved_contract = self._versions.get(saved.version)
+            is_same_test = (
+                is_shared_change(saved_contract, contract, candidate)
+                if saved_contract
+                else saved.routes == record.routes
+            )
             if not is_same_test:
                 state = SavedState(look)
             elif saved.question != record.question:
@@ -176,26 +191,26 @@ class ComparisonEvaluator:
 
     def _load(self, scope: Scope) -> _Record | None:
         try:
-            record = msgspec.json.decode(self._storage.read(_name(scope)), type=_Record)
+            record = msgspec.json.decode(self._storage.read(_state_path(scope)), type=_Record)
         except FileNotFoundError:
             return None
         except msgspec.DecodeError:
-            log.warning("%s is damaged; the rule %s of %s begins anew", _name(scope), scope.rule, scope.flag_key)
+            log.warning("%s is damaged; the rule %s of %s begins anew", _state_path(scope), scope.rule, scope.flag_key)
             return None
         self._records[scope] = record
         return record
 
     def _save(self, scope: Scope, record: _Record) -> None:
         if self._records.get(scope) != record:
-            self._storage.replace(_name(scope), msgspec.json.encode(record))
+            self._storage.replace(_state_path(scope), msgspec.json.encode(record))
             self._records[scope] = record
 
 
-def _name(scope: Scope) -> str:
+def _state_path(scope: Scope) -> str:
     return f"{_DIRECTORY}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
 
 
-def _last_look(detector: AgainstControl[Any], until: int) -> int:
+def _latest_due_look(detector: AgainstControl[Any], until: int) -> int:
     """Return the time of a rule's latest look. Tables are read whole, so only once an hour."""
     interval = HOUR if detector.reads_warehouse else detector.interval
     return until // interval * interval

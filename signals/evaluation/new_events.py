@@ -21,16 +21,16 @@ from sinks.storage import Storage
 
 SEGMENTS: Final = "segments"
 WITHOUT_FLAG: Final = "unit_events"
-"""Sources of events. The others are the tables of closed windows."""
+"""The names of two sources of events. The other sources are the tables of closed windows."""
 
 _TABLES: Final = ("events", "unjoined", WITHOUT_FLAG)
 
-_CODED: Final = [column.name for column in EVENT if pa.types.is_dictionary(column.type)]
+_DICTIONARY_COLUMNS: Final = [column.name for column in EVENT if pa.types.is_dictionary(column.type)]
 
-_AT_ONCE: Final = 250_000
+_BATCH_ROWS: Final = 250_000
 """Events that are in memory with all their columns. Smaller batches take longer, since each has a cost per rule."""
 
-_PLACE: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
+_POSITION_SCHEMA: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
 
 
 class Wanted(NamedTuple):
@@ -76,51 +76,54 @@ class NewEvents:
 
     def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
         """Yield batches of events, each with its source. Raises FileNotFoundError if a file of the lake is lost."""
-        waiting: dict[str, list[pa.Table]] = {}
+        pending: dict[str, list[pa.Table]] = {}
         rows = 0
         for manifest in manifests:
             for source, events in self._read_partition(manifest):
-                waiting.setdefault(source, []).append(events)
+                pending.setdefault(source, []).append(events)
                 rows += len(events)
-                if rows >= _AT_ONCE:
-                    yield from _take_batches(waiting)
+                if rows >= _BATCH_ROWS:
+                    yield from _take_batches(pending)
                     rows = 0
-        yield from _take_batches(waiting)
+        yield from _take_batches(pending)
 
     def _read_partition(self, manifest: Manifest) -> Iterator[tuple[str, pa.Table]]:
         """Yield the new events. If a close or a compaction replaces a file meanwhile, go on with the newer manifest."""
         position = self.positions.get(manifest.partition, Position())
         if position.manifest and position.manifest.seq >= manifest.seq:
             return
-        done = {file.name for file in position.files}
+        read_files = {file.name for file in position.files}
         while True:
             try:
-                reached = Position(manifest, self._list_archived(manifest, position))
-                tables = [file for file in reached.files if file.name not in done and self._is_recent(file)]
+                new_position = Position(manifest, self._list_archived(manifest, position))
+                tables = [file for file in new_position.files if file.name not in read_files and self._is_recent(file)]
                 for file in self._select_files(manifest, tables, position):
-                    if file.name not in done:
+                    if file.name not in read_files:
                         yield from self._read_file(file, manifest, position)
-                        done.add(file.name)
+                        read_files.add(file.name)
                 break
             except FileNotFoundError:
                 newer = Lineage(self.storage, manifest.partition).newest()
                 if newer is None or newer.seq <= manifest.seq:
                     raise
                 manifest = newer
-        self.positions[manifest.partition] = reached
+        self.positions[manifest.partition] = new_position
 
     def _select_files(
         self, manifest: Manifest, tables: Iterable[FileRef], position: Position
     ) -> list[FileRef | SegmentRef]:
         """Return the files that may have unread events: the oldest first, and those without a flag last."""
-        wanted, first = self.wanted, position.next_offsets
+        wanted = self.wanted
+        next_offsets = position.next_offsets
         segments = [segment for segment in manifest.segments if wanted.is_in(segment)]
-        if first:
-            segments = [segment for segment in segments if _has_unread(segment, first)]
+        if next_offsets:
+            segments = [segment for segment in segments if _has_unread(segment, next_offsets)]
 
         files = sorted(tables, key=day_of)
         without_flag = [file for file in files if file.table == WITHOUT_FLAG]
-        if first and all(topic.closed_offset <= first.get(topic.name, 0) for topic in manifest.topics.values()):
+        if next_offsets and all(
+            topic.closed_offset <= next_offsets.get(topic.name, 0) for topic in manifest.topics.values()
+        ):
             return [*segments, *without_flag]  # no close has seen an unread event
 
         tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
@@ -142,51 +145,59 @@ class NewEvents:
     def _read_file(
         self, file: FileRef | SegmentRef, manifest: Manifest, position: Position
     ) -> Iterator[tuple[str, pa.Table]]:
-        first = position.next_offsets
-        columns = ["flag_key", *sorted(self.wanted.columns), *(_PLACE.names if first else ())]
+        next_offsets = position.next_offsets
+        columns = ["flag_key", *sorted(self.wanted.columns), *(_POSITION_SCHEMA.names if next_offsets else ())]
         if isinstance(file, SegmentRef):
-            source, generation = SEGMENTS, "origin_generation"
+            source = SEGMENTS
+            generation = "origin_generation"
             columns = ["unit_hash" if name == "unit_id" else name for name in (*columns, generation)]
             batches = stored(file, self.storage.source(file)).tables(columns)
         else:
-            source, generation = file.table, "generation"
+            source = file.table
+            generation = "generation"
             columns = TABLES[source].names if source == WITHOUT_FLAG else [*columns, generation]
-            batches = read_table_file(self.storage, file, columns, _CODED)
+            batches = read_table_file(self.storage, file, columns, _DICTIONARY_COLUMNS)
 
         for events in batches:
             is_new = times(events["event_time"]) >= self.wanted.since
-            if first:
-                first_unread = Coded.of(events["topic"]).numbers(lambda topic: first.get(topic, 0))
+            if next_offsets:
+                first_unread = Coded.of(events["topic"]).numbers(lambda topic: next_offsets.get(topic, 0))
                 is_new &= events["offset"].to_numpy() >= first_unread
                 is_new &= events[generation].fill_null(manifest.generation).to_numpy() == manifest.generation
             if is_new.any():
-                kept = events if source == WITHOUT_FLAG or not first else events.drop_columns(_PLACE.names)
-                yield source, kept if is_new.all() else kept.filter(pa.array(is_new))
+                selected = (
+                    events
+                    if source == WITHOUT_FLAG or not next_offsets
+                    else events.drop_columns(_POSITION_SCHEMA.names)
+                )
+                yield source, selected if is_new.all() else selected.filter(pa.array(is_new))
 
 
 def find_offsets(
     storage: Storage, manifests: Sequence[Manifest], signal: Signal, kind: Kind | None
 ) -> tuple[OffsetRange, ...]:
-    """Return where the open events of a signal are in their topics: those of one kind, or all."""
+    """Return the offset ranges of the open events behind a signal, optionally only for one kind of event."""
     since, until = (pa.scalar(time, TIMESTAMP) for time in (signal.evidence.since, signal.evidence.until))
     wanted = {"kind": kind, "flag_key": signal.flag_key, "variation": signal.variation}
-    is_meant = (
+    condition = (
         (pc.field("event_time") >= since) & (pc.field("event_time") < until) & pc.field("origin_generation").is_null()
     )
     for name, value in wanted.items():
         if value:
-            is_meant &= pc.field(name) == value
+            condition &= pc.field(name) == value
 
     ranges = []
     for manifest in manifests:
-        places = [_PLACE.empty_table()]
+        positions = [_POSITION_SCHEMA.empty_table()]
         for segment in manifest.segments:
             if segment.max_event_time >= signal.evidence.since:
                 batches = stored(segment, storage.source(segment)).tables(
-                    [*wanted, "event_time", "origin_generation", *_PLACE.names]
+                    [*wanted, "event_time", "origin_generation", *_POSITION_SCHEMA.names]
                 )
-                places += [events.filter(is_meant).select(_PLACE.names).cast(_PLACE) for events in batches]
-        spans = pa.concat_tables(places).group_by("topic").aggregate([("offset", "min"), ("offset", "max")])
+                positions += [
+                    events.filter(condition).select(_POSITION_SCHEMA.names).cast(_POSITION_SCHEMA) for events in batches
+                ]
+        spans = pa.concat_tables(positions).group_by("topic").aggregate([("offset", "min"), ("offset", "max")])
         for topic, first, last in zip(*spans.to_pydict().values(), strict=True):
             ranges.append(OffsetRange(topic=topic, partition=manifest.partition, first=first, last=last))
     return tuple(sorted(ranges, key=lambda offsets: (offsets.topic, offsets.partition)))
@@ -196,8 +207,8 @@ def _has_unread(segment: SegmentRef, next_offsets: Mapping[str, int]) -> bool:
     return any(last >= next_offsets.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
 
-def _take_batches(waiting: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:
-    for source in sorted(waiting, key=WITHOUT_FLAG.__eq__):
-        tables = waiting.pop(source)
+def _take_batches(pending: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:
+    for source in sorted(pending, key=WITHOUT_FLAG.__eq__):
+        tables = pending.pop(source)
         events = pa.concat_tables(tables, promote_options="default").unify_dictionaries().combine_chunks()
         yield source, events if source == SEGMENTS else hashed(events).drop_columns("unit_id")

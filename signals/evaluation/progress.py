@@ -7,64 +7,67 @@ from typing import Final
 from contracts.records import TopicOffsets
 from sinks.committing.manifest import Manifest
 
-_KEPT: Final = 200
-"""How many looks at the topics are kept. One every 20 s, they cover an hour."""
+_MAX_SNAPSHOTS: Final = 200
+"""How many snapshots of the topics' offsets are kept. At one every 20 s, they cover an hour."""
 
 
 class Progress:
-    """Compares the checkpoints in the lake with where the topics ended.
+    """Compares the checkpoints in the lake with snapshots of the topics' end offsets. Times are in µs.
 
-    A partition is read up to the last look whose offsets are all in the lake, or else up to its newest events. So a
-    quiet partition does not delay the others, but one that no worker reads does. All times are µs.
+    A partition is read up to the latest snapshot whose offsets are all in the lake, or up to its newest events if those
+    are later. So a quiet partition does not delay the others, but a partition that no worker reads does.
     """
 
     def __init__(self, out_of_orderness: int) -> None:
         """`out_of_orderness` is by how much the watermark of a manifest is before its newest event."""
         self._out_of_orderness = out_of_orderness
-        self._looks = deque[tuple[int, Mapping[str, TopicOffsets]]](maxlen=_KEPT)
-        """When the topics were looked at, and their state, the newest first."""
+        self._snapshots = deque[tuple[int, Mapping[str, TopicOffsets]]](maxlen=_MAX_SNAPSHOTS)
+        """The time and offsets of each snapshot, newest first."""
 
     def look(self, at: int, topics: Mapping[str, TopicOffsets]) -> None:
         """Store the state of the topics at a time."""
-        self._looks.appendleft((at, topics))
+        self._snapshots.appendleft((at, topics))
 
     def through(self, manifests: Mapping[int, Manifest]) -> int | None:
-        """Return the time up to which all partitions are read; None if one has not begun.
+        """Return the time up to which all partitions are read; None if any partition has not begun.
 
-        Only the newest manifest of each partition counts; one without any has no checkpoint yet.
+        `manifests` has the newest manifest of each partition that has a checkpoint.
         """
-        found = []
+        partition_times = []
         for number in self._partitions():
             manifest = manifests.get(number)
-            read = [next((at for at, topics in self._looks if not _unread(topics, number, manifest)), 0)]
+            read_times = [
+                next((at for at, topics in self._snapshots if not _count_unread(topics, number, manifest)), 0)
+            ]
             if manifest is not None and manifest.watermark is not None:
-                read.append(min(manifest.watermark + self._out_of_orderness, self._looks[0][0]))
-            found.append(max(read))
-        return min(found, default=0) or None
+                read_times.append(min(manifest.watermark + self._out_of_orderness, self._snapshots[0][0]))
+            partition_times.append(max(read_times))
+        return min(partition_times, default=0) or None
 
     def stopped(self, manifests: Mapping[int, Manifest], since: int) -> Mapping[int, int]:
-        """Return how many records wait in each partition that has had some and no checkpoint since a time."""
-        topics = next((topics for at, topics in self._looks if at <= since), None)
+        """Return the unread records of each partition that had a backlog at `since`, and no checkpoint after it."""
+        topics = next((topics for at, topics in self._snapshots if at <= since), None)
         if topics is None:
             return {}
         waiting = {}
         for number in self._partitions():
             manifest = manifests.get(number)
-            unread = _unread(topics, number, manifest)
+            unread = _count_unread(topics, number, manifest)
             if unread and (manifest is None or manifest.committed_at < since):
                 waiting[number] = unread
         return waiting
 
     def _partitions(self) -> Sequence[int]:
-        if not self._looks:
+        if not self._snapshots:
             return ()
-        _, newest_topics = self._looks[0]
+        _, newest_topics = self._snapshots[0]
         return range(max(topic.partitions for topic in newest_topics.values()))
 
 
-def _unread(topics: Mapping[str, TopicOffsets], number: int, manifest: Manifest | None) -> int:
+def _count_unread(topics: Mapping[str, TopicOffsets], number: int, manifest: Manifest | None) -> int:
     """Return how many records of a partition were not in the lake."""
-    read = {topic.name: topic.next_offset for topic in manifest.topics.values()} if manifest else {}
+    next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()} if manifest else {}
     return sum(
-        max(topic.end[number] - max(topic.first[number], read.get(name, 0)), 0) for name, topic in topics.items()
+        max(topic.end[number] - max(topic.first[number], next_offsets.get(name, 0)), 0)
+        for name, topic in topics.items()
     )

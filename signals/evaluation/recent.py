@@ -1,4 +1,4 @@
-"""Keeps in memory what each rule needs of recent events, so that its cost follows the new ones."""
+"""Caches each rule's recent observations in memory, so that an evaluation reads only new events."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -15,17 +15,17 @@ from sinks.storage import Storage
 from unit_metrics.unit_values.observations import HASHES, Observations, together
 
 MAX_EVENTS: Final = 1_000_000
-"""Of a rule that compares with control. More would hardly improve it, but take CPU time at each look."""
+"""The limit per rule that compares with control. More events would add little power, but cost CPU time at each look."""
 
 _MAX_TOTAL: Final = 5_000_000
-"""Of all rules; each event takes 58 bytes."""
+"""The limit for all rules together. Each event takes 58 bytes."""
 
 _LOW_BITS: Final = 12
 """Bits of a hash that may depend on the partition."""
 
 
 @dataclass(slots=True)
-class _Kept:
+class _RuleBuffer:
     """The events of one rule."""
 
     parts: list[Observations] = field(default_factory=list)
@@ -36,9 +36,9 @@ class _Kept:
 
     def drop_before(self, time: int) -> None:
         """Drop old events once they are a tenth of all, since that copies the others."""
-        seen = self.combine()
-        if np.count_nonzero(seen.time < time) > len(seen) / 10:
-            self.parts = [seen.at(seen.time >= time)]
+        observations = self.combine()
+        if np.count_nonzero(observations.time < time) > len(observations) / 10:
+            self.parts = [observations.at(observations.time >= time)]
 
     def combine(self) -> Observations:
         if len(self.parts) != 1:
@@ -52,33 +52,33 @@ class RecentEvents:
     def __init__(self, storage: Storage, max_events: int = MAX_EVENTS) -> None:
         self._storage = storage
         self._max_events = max_events
-        self._kept: dict[Detector[Any], _Kept] = {}
+        self._buffers: dict[Detector[Any], _RuleBuffer] = {}
         self._positions: dict[int, Position] = {}
         self._generation = 0
 
     def one_in(self, detector: Detector[Any]) -> int:
-        """Return of how many units a rule has one."""
-        return self._kept[detector].one_in
+        """Return the rule's sampling factor: 4 means that it sees one unit in four."""
+        return self._buffers[detector].one_in
 
     def read(
         self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: int
     ) -> Mapping[Detector[Any], Observations]:
         """Return the events that each rule needs for its looks after a time, in µs. Raises what `NewEvents` raises."""
         generation = max((manifest.generation for manifest in manifests), default=0)
-        earlier = self._kept if generation == self._generation else {}
+        earlier = self._buffers if generation == self._generation else {}
         known = [detector for detector in detectors if detector in earlier and not self._is_sparse(earlier[detector])]
         added = [detector for detector in detectors if detector not in known]
         self._generation = generation
 
-        self._kept = {detector: earlier[detector] for detector in known}
-        for detector, kept in self._kept.items():
-            kept.drop_before(since - detector.reach)
+        self._buffers = {detector: earlier[detector] for detector in known}
+        for detector, buffer in self._buffers.items():
+            buffer.drop_before(since - detector.lookback)
         if known:
             self._positions = self._read_new(manifests, known, since, self._positions)
         if added:
             positions = self._read_new(manifests, added, since, {})
             self._positions = self._positions if known else positions
-        return {detector: self._kept[detector].combine() for detector in detectors}
+        return {detector: self._buffers[detector].combine() for detector in detectors}
 
     def _read_new(
         self,
@@ -87,48 +87,49 @@ class RecentEvents:
         since: int,
         positions: Mapping[int, Position],
     ) -> dict[int, Position]:
-        """Add the events after some positions, and return the next ones. An error leaves all as it was."""
+        """Add the events after these positions, and return the new positions. An error changes nothing."""
+        contracts_with_tables = [detector.contract for detector in detectors if detector.reads_tables]
         wanted = Wanted(
-            since=since - max(detector.reach for detector in detectors),
+            since=since - max(detector.lookback for detector in detectors),
             columns=columns_of_all(detectors),
             flags={detector.contract.flag_key for detector in detectors},
-            windows={each.contract.flag_key: each.contract.window_us for each in detectors if each.reads_tables},
+            windows={contract.flag_key: contract.window_us for contract in contracts_with_tables},
         )
-        kept = {detector: _Kept() for detector in detectors}
-        kept |= {detector: _Kept([*own.parts], own.one_in) for detector, own in self._kept.items()}
+        buffers = {detector: _RuleBuffer() for detector in detectors}
+        buffers |= {detector: _RuleBuffer([*buffer.parts], buffer.one_in) for detector, buffer in self._buffers.items()}
 
         reader = NewEvents(self._storage, wanted, dict(positions))
         for source, events in reader.read(manifests):
-            for detector, seen in _observe(detectors, source, events):
-                needed = seen.at(seen.time >= since - detector.reach)
-                kept[detector].parts.append(sampled(needed, kept[detector].one_in))
-            self._fit(kept, since)
-        self._kept = kept
+            for detector, observations in _observe(detectors, source, events):
+                needed = observations.at(observations.time >= since - detector.lookback)
+                buffers[detector].parts.append(sampled(needed, buffers[detector].one_in))
+            self._enforce_limits(buffers, since)
+        self._buffers = buffers
         return reader.positions
 
-    def _fit(self, kept: Mapping[Detector[Any], _Kept], now: int) -> None:
+    def _enforce_limits(self, buffers: Mapping[Detector[Any], _RuleBuffer], now: int) -> None:
         """Reduce the events of the largest rule by a quarter or more, until all fits."""
         while True:
-            detector, largest = max(kept.items(), key=lambda item: len(item[1]))
+            detector, largest = max(buffers.items(), key=lambda item: len(item[1]))
             count = len(largest)
-            if count <= self._max_events and sum(map(len, kept.values())) <= _MAX_TOTAL:
+            if count <= self._max_events and sum(map(len, buffers.values())) <= _MAX_TOTAL:
                 return
             if largest.one_in >= HASHES >> _LOW_BITS:  # what is left is in every sample, as severe issues are
                 return
-            seen = detector.shrink(largest.combine(), now)
-            if len(seen) > count * 3 / 4:
+            observations = detector.shrink(largest.combine(), now)
+            if len(observations) > count * 3 / 4:
                 largest.one_in *= 2
-            largest.parts = [sampled(seen, largest.one_in)]
+            largest.parts = [sampled(observations, largest.one_in)]
 
-    def _is_sparse(self, kept: _Kept) -> bool:
+    def _is_sparse(self, buffer: _RuleBuffer) -> bool:
         """Return whether a sample has become so small that more units would fit again."""
-        allowed = min(self._max_events, _MAX_TOTAL / len(self._kept))
-        return kept.one_in > 1 and len(kept) < allowed / 8
+        allowed = min(self._max_events, _MAX_TOTAL / len(self._buffers))
+        return buffer.one_in > 1 and len(buffer) < allowed / 8
 
 
-def sampled(seen: Observations, one_in: int) -> Observations:
-    """Return the events of one unit in so many."""
-    return seen if one_in == 1 else seen.at((seen.unit >> _LOW_BITS) % one_in == 0)
+def sampled(observations: Observations, one_in: int) -> Observations:
+    """Return the events of one unit in `one_in`, chosen by the unit's hash."""
+    return observations if one_in == 1 else observations.at((observations.unit >> _LOW_BITS) % one_in == 0)
 
 
 def _observe(
@@ -142,12 +143,12 @@ def _observe(
 
     groups = Coded.of(events["flag_key"]).paired(Coded.of(events["kind"]))
     for code, (flag_key, kind) in enumerate(groups.values):
-        own = [detector for detector in readers if detector.contract.flag_key == flag_key]
-        rows = events.take(np.flatnonzero(groups.codes == code)) if own else events
+        flag_readers = [detector for detector in readers if detector.contract.flag_key == flag_key]
+        rows = events.take(np.flatnonzero(groups.codes == code)) if flag_readers else events
         observed: dict[object, Observations] = {}
-        for detector in own:
+        for detector in flag_readers:
             # Rules on one metric read its outcomes alike.
-            question = detector if kind == "exposure" else getattr(detector.rule, "metric", detector)
-            if question not in observed:
-                observed[question] = detector.observe(rows)
-            yield detector, observed[question]
+            cache_key = detector if kind == "exposure" else getattr(detector.rule, "metric", detector)
+            if cache_key not in observed:
+                observed[cache_key] = detector.observe(rows)
+            yield detector, observed[cache_key]

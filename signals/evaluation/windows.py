@@ -31,17 +31,17 @@ from unit_metrics.unit_values.observations import Observations
 
 log = logging.getLogger(__name__)
 
-_SLACK: Final = 10_000_000
+_GRACE_PERIOD: Final = 10_000_000
 """How long windows wait for late events before they are evaluated, in µs."""
 
-_FIRST: Final = HOUR
+_INITIAL_LOOKBACK: Final = HOUR
 """How far back windows are evaluated on a lake that is older than its rules, in µs."""
 
-_LONGEST: Final = DAY
+_MAX_AGE: Final = DAY
 """The age up to which windows are evaluated, in µs; `evidence backtest` evaluates older ones."""
 
 _MAX_EVENTS: Final = 250_000
-"""Of a rule. That is still thousands of units per window."""
+"""The limit per rule, which still leaves thousands of units per window."""
 
 
 class WindowEvaluator:
@@ -103,12 +103,14 @@ class WindowEvaluator:
             return
         yield from self._end_abandoned(detectors, until)
 
-        done = self._signals.evaluated_through()
-        since = max(until - _FIRST if done is None else done, now - _LONGEST)
-        failed = yield from self._evaluate_windows(detectors, since, until)
+        evaluated_through = self._signals.evaluated_through()
+        since = max(until - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through, now - _MAX_AGE)
+        failed_flags = yield from self._evaluate_windows(detectors, since, until)
         self.read_through = until
-        self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed}
-        if done is None or until >= done + SLOW_STEP:  # later windows are evaluated again, with late events
+        self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed_flags}
+        if (
+            evaluated_through is None or until >= evaluated_through + SLOW_STEP
+        ):  # later windows are evaluated again, with late events
             self._signals.mark_evaluated(until // SLOW_STEP * SLOW_STEP)
 
     def _last_complete_window(self, manifests: Mapping[int, Manifest]) -> int | None:
@@ -116,33 +118,41 @@ class WindowEvaluator:
         if through is not None and self._is_backfill:
             watermarks = [manifest.watermark for manifest in manifests.values() if manifest.watermark is not None]
             through = min(through, max(watermarks) + self._out_of_orderness) if watermarks else None
-        return None if through is None else (through - _SLACK) // STEP * STEP
+        return None if through is None else (through - _GRACE_PERIOD) // STEP * STEP
 
     def _evaluate_windows(
         self, detectors: Sequence[Detector[Any]], since: int, until: int
     ) -> Generator[Signal, None, set[str]]:
         """Yield the signals that begin or end. A bug in one rule does not stop the others; return such rules' flags."""
-        failed: set[str] = set()
+        failed_flags: set[str] = set()
         if since >= until:
-            return failed
+            return failed_flags
 
         window_rules = [detector for detector in detectors if not isinstance(detector, AgainstControl)]
-        for detector, seen in self._recent.read(self._manifests, window_rules, since - LATEST).items():
-            late = detector.lateness(seen, until) if isinstance(detector, MetricThreshold) else 0
+        for detector, observations in self._recent.read(self._manifests, window_rules, since - LATEST).items():
+            delay = detector.lateness(observations, until) if isinstance(detector, MetricThreshold) else 0
             try:
-                yield from filter(self._signals.record, self._find_changes(detector, seen, since - late, until - late))
+                yield from filter(
+                    self._signals.record, self._find_changes(detector, observations, since - delay, until - delay)
+                )
             except (EvidenceError, FileNotFoundError):
                 raise
             except Exception:
                 log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)
-                failed.add(detector.contract.flag_key)
-        return failed
+                failed_flags.add(detector.contract.flag_key)
+        return failed_flags
 
-    def _find_changes(self, detector: Detector[Any], seen: Observations, since: int, until: int) -> Iterator[Signal]:
-        known = self._signals.newest(detector.contract.flag_key, detector.name)
-        if not (seen.time < until).any() and all(signal.ended is not None for signal in known.values()):
+    def _find_changes(
+        self, detector: Detector[Any], observations: Observations, since: int, until: int
+    ) -> Iterator[Signal]:
+        latest_signals = self._signals.newest(detector.contract.flag_key, detector.name)
+        if not (observations.time < until).any() and all(
+            signal.ended is not None for signal in latest_signals.values()
+        ):
             return  # nothing can begin or end
-        for signal in episodes(detector, seen, TimeRange(since, until, one_in=self._recent.one_in(detector)), known):
+        for signal in episodes(
+            detector, observations, TimeRange(since, until, one_in=self._recent.one_in(detector)), latest_signals
+        ):
             yield self._add_evidence(detector, signal) if signal.ended is None else signal
 
     def _add_evidence(self, detector: Detector[Any], signal: Signal) -> Signal:
@@ -152,7 +162,11 @@ class WindowEvaluator:
 
     def _end_abandoned(self, detectors: Sequence[Detector[Any]], until: int) -> Iterator[Signal]:
         """End the signals whose rule or variation is no longer in a flag file."""
-        scopes = {each.scope(variation)[:3] for each in detectors for variation in (None, *each.contract.variations)}
+        scopes = {
+            detector.scope(variation)[:3]
+            for detector in detectors
+            for variation in (None, *detector.contract.variations)
+        }
         for signal in self._signals.all():
             if signal.ended is None and signal.time < until and signal.scope[:3] not in scopes:
                 ended = signal.model_copy(update={"ended": until})

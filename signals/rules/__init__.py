@@ -1,1 +1,1 @@
-"""One detector for each kind of rollback rule. `kinds` lists them."""
+"""One detector for each kind of rollback rule. Start at `detector.py`; `kinds.py` lists the subclasses."""

@@ -1,4 +1,4 @@
-"""What the rules have in common that compare a metric with control's. Pure."""
+"""The base class of the detectors that compare a metric with control. Pure."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -29,7 +29,7 @@ class AgainstControl(Detector[_Rule]):
     reads_tables = True
 
     interval: ClassVar[int]
-    """Between two looks, in µs."""
+    """The time between two looks, in µs."""
 
     @property
     def metric(self) -> Metric | Ratio:
@@ -44,7 +44,7 @@ class AgainstControl(Detector[_Rule]):
         return columns_of(self.metric)
 
     def without_other_tests(self, versions: Iterable[Contract], current: Contract) -> Self:
-        """Return the detector, knowing which versions of its flag file tested something else than the current one."""
+        """Return a copy that knows which versions of its flag file belong to a different test than `current`."""
         candidates = [name for name in current.allocation or current.variations if name != current.control]
 
         def is_same_test(version: Contract) -> bool:
@@ -52,8 +52,10 @@ class AgainstControl(Detector[_Rule]):
             has_same_routes = all(is_shared_change(version, current, name) for name in common)
             return has_same_routes and version.experiment_key in {None, current.experiment_key}
 
-        own = (version for version in versions if version.flag_key == current.flag_key)
-        return replace(self, other_tests=frozenset(version.version for version in own if not is_same_test(version)))
+        flag_versions = (version for version in versions if version.flag_key == current.flag_key)
+        return replace(
+            self, other_tests=frozenset(version.version for version in flag_versions if not is_same_test(version))
+        )
 
     def observe(self, events: pa.Table) -> Observations:
         return observe_metric(self.contract, self.metric, events, self.label)
@@ -74,10 +76,11 @@ class AgainstControl(Detector[_Rule]):
         return difference if self.metric.goal == "decrease" else -difference
 
     def query(self, signal: Signal) -> str:
-        return by_variation(self.affected(signal)[0], f"{overall_sql(self.metric)} AS value")
+        return by_variation(self.harm_sql(signal)[0], f"{overall_sql(self.metric)} AS value")
 
-    def affected(self, signal: Signal) -> tuple[str, str]:
-        since, until = signal.evidence.since, signal.evidence.until
+    def harm_sql(self, signal: Signal) -> tuple[str, str]:
+        since = signal.evidence.since
+        until = signal.evidence.until
         attribute, _, value = (signal.segment or "").partition("=")
         segment = (attribute, value) if value else None
         question = Question("entries", since, until - wait_of(signal), until, segment)

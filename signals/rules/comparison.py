@@ -1,6 +1,8 @@
 """Detects a candidate that is worse than control: `{metric: solved, worseBy: 0.03}`. Pure.
 
-Control's values are made worse by the margin. An e-detector then tests whether the candidate's are worse still.
+Control's values are made worse by the margin. An e-detector, which is a sequential test, then checks whether the
+candidate's values are worse still. If control solves 80% and the margin is 0.03, the rule fires once the candidate is
+shown to solve less than 77%.
 """
 
 import math
@@ -26,26 +28,26 @@ from unit_metrics.unit_values.observations import Floats, Observations
 from unit_metrics.unit_values.timeline import Entries, Timeline, may_wait, period_of
 
 _ALPHA: Final = 0.01
-"""The chance of a false signal in 14 days. All these rules of a flag and all its candidates share it."""
+"""The chance of a false signal in 14 days, divided among a flag's rules of this kind and candidates (Bonferroni)."""
 
-_SETTLING: Final = 10 * MINUTE
+_SETTLING_TIME: Final = 10 * MINUTE
 """A unit's value counts once it has had no further reading for this long: a conversation may still be going on."""
 
 _LASTING_ERRORS: Final = 2
-"""By so many standard errors, returning units may make a candidate worse by chance, on every day alike."""
+"""The allowance, in standard errors, for chance differences that persist because the same units return every day."""
 
-_CLEARLY: Final = 2
+_COVERAGE_Z: Final = 2
 """The z-score from which a candidate has more values than control, or fewer."""
 
-_TABLE_DELAY: Final = 7 * DAY
+_MAX_TABLE_DELAY: Final = 7 * DAY
 """How far a table of the warehouse may be behind."""
 
-_RECOVERED: Final = -3.0
+_RECOVERY_Z: Final = -3.0
 """The z-score which shows that the latest units are within the margin."""
 
-_CHARTED: Final = 1_000
-_FEWEST_CHARTED: Final = 30
-"""A point of a chart has the candidate's latest units, and needs so many in each variation."""
+_CHART_UNITS: Final = 1_000
+_MIN_CHART_UNITS: Final = 30
+"""Each point of a chart covers the candidate's latest 1,000 units, and needs 30 units in each variation."""
 
 
 class Comparison(AgainstControl[ComparisonRule]):
@@ -69,17 +71,17 @@ class Comparison(AgainstControl[ComparisonRule]):
         return window + DAY if may_wait(self.metric) else max(window + HOUR, DAY)
 
     @property
-    def reach(self) -> int:
-        return self.horizon + period_of(self.metric) + LONGEST_COHORT + self.reads_warehouse * _TABLE_DELAY
+    def lookback(self) -> int:
+        return self.horizon + period_of(self.metric) + LONGEST_COHORT + self.reads_warehouse * _MAX_TABLE_DELAY
 
     @property
     def candidates(self) -> list[str]:
-        """The variations that are compared: all but control, and the rollback's unless it has a share."""
+        """The compared variations: all except control, and except a rollback target that gets no share of traffic."""
         contract = self.contract
         rollback = contract.flag.rollback
-        reserve = rollback.default_variation if rollback else None
+        rollback_target = rollback.default_variation if rollback else None
         others = [name for name in contract.variations if name != contract.control]
-        return [name for name in others if name != reserve or name in contract.allocation]
+        return [name for name in others if name != rollback_target or name in contract.allocation]
 
     @property
     def needed(self) -> float:
@@ -87,39 +89,41 @@ class Comparison(AgainstControl[ComparisonRule]):
         rules = sum(isinstance(rule, ComparisonRule) for rule in self.contract.rollback_rules.values())
         return math.log(rules * len(self.candidates) / _ALPHA)
 
-    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
         times = time_range.ends(self.interval)
         if not len(times):
             return
         times = times[:: -math.ceil(len(times) / time_range.most_looks)][::-1]
-        timeline = Timeline(self.contract, self.metric, seen)
+        timeline = Timeline(self.contract, self.metric, observations)
         entries = timeline.repeated_entries()
 
         for name in self.candidates:
-            test = _Test(
+            test = _SequentialTest(
                 self, timeline, entries, self.number_of(name), time_range, time_range.state_of(self.scope(name))
             )
             evidence, onset, units, loss, recovered_since = np.array([test.look(at) for at in times.tolist()]).T
-            is_gone = is_abandoned(timeline.tested, test.candidate, times)
+            has_no_traffic = is_abandoned(timeline.tested, test.candidate, times)
             since = onset.astype(np.int64)
             yield Watch(
                 detector=self,
                 variation=name,
                 since=since,
                 until=times,
-                fires=(evidence >= self.needed) & ~is_gone,
+                fires=(evidence >= self.needed) & ~has_no_traffic,
                 units=units * time_range.one_in,
                 curve=loss,
                 describe=partial(test.describe, since, times),
-                is_over=partial(test.is_over, times, is_gone, recovered_since),
+                is_over=partial(test.is_over, times, has_no_traffic, recovered_since),
                 state=test.state,
             )
 
     def summary(self, signal: Signal) -> str:
-        numbers, margin = signal.evidence.numbers, self.rule.worse_by
+        numbers = signal.evidence.numbers
+        margin = self.rule.worse_by
         is_share = self.metric.kind == "proportion"
         kind: Final = "proportion" if is_share else "mean"
-        value, control = amount(numbers.get("value"), kind), amount(numbers.get("control"), kind)
+        value = amount(numbers.get("value"), kind)
+        control = amount(numbers.get("control"), kind)
         allowed = amount(margin.amount, "points") if is_share and not margin.is_relative else str(margin)
         units = f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation}"
         span = duration(signal.time - signal.evidence.since)
@@ -131,7 +135,7 @@ class Comparison(AgainstControl[ComparisonRule]):
     def scale(self) -> Scale:
         absolute: Final = "points" if self.metric.kind == "proportion" else "loss"
         return Scale(
-            title=f"How much worse {self.rule.metric} is than in control, last {_CHARTED:,} units",
+            title=f"How much worse {self.rule.metric} is than in control, last {_CHART_UNITS:,} units",
             measure="relative" if self.rule.worse_by.is_relative else absolute,
             limit=self.bound,
             units=1,
@@ -148,13 +152,13 @@ class _Look(NamedTuple):
     """When the harm began, if there is any, in µs."""
     units: int = 0
     loss: float = math.nan
-    """Of the latest units, for a chart."""
+    """How much worse the latest units are, for a chart."""
     recovered_since: int = 0
     """The latest time since which the units are within the margin, in µs."""
 
 
 @dataclass(slots=True)
-class _Test:
+class _SequentialTest:
     """The sequential test of one candidate against control."""
 
     detector: Comparison
@@ -169,7 +173,7 @@ class _Test:
         """Test the open cohorts, and settle those that are past the horizon."""
         detector = self.detector
         at = min(at, self.time_range.known_until)
-        sample = self._sample(max(self.state.through, at - detector.reach), at)
+        sample = self._sample(max(self.state.through, at - detector.lookback), at)
         if not len(sample.time):
             return _Look(0, at)
 
@@ -180,11 +184,11 @@ class _Test:
 
         scores = cohorts.z_since()
         has_day = at - self.timeline.wait - cohorts.since >= DAY - SHORTEST_COHORT
-        is_recovered = (scores <= _RECOVERED) | (has_day & (scores <= 0))
-        clearest = cohorts.since[np.nan_to_num(scores, nan=-np.inf).argmax()]
+        is_recovered = (scores <= _RECOVERY_Z) | (has_day & (scores <= 0))
+        likeliest_onset = cohorts.since[np.nan_to_num(scores, nan=-np.inf).argmax()]
         return _Look(
             evidence=log_evidence(wealth),
-            onset=sample.time[np.searchsorted(sample.time, clearest)] // STEP * STEP,
+            onset=sample.time[np.searchsorted(sample.time, likeliest_onset)] // STEP * STEP,
             units=int(np.count_nonzero(sample.is_candidate & sample.values.is_known)),
             loss=self._latest_loss(sample),
             recovered_since=cohorts.since[is_recovered].max(initial=0),
@@ -192,15 +196,16 @@ class _Test:
 
     def describe(self, onsets: Integers, looks: Integers, number: int) -> Numbers:
         """Return the numbers of a look. Each unit counts once, from its first exposure since the onset."""
-        since, at = int(onsets[number]), int(looks[number])
+        since = int(onsets[number])
+        at = int(looks[number])
         entered_until = min(at, self.time_range.known_until) - self.timeline.wait
         entries = self.timeline.first_entries(since)
         sample = self.detector.sample(entries, entries.between(since, entered_until, self._variations), at)
         return self.time_range.scale_up(sample.describe()) | waited(at - entered_until)
 
-    def is_over(self, looks: Integers, is_gone: Booleans, recovered_since: Floats, signal: Signal) -> Booleans:
+    def is_over(self, looks: Integers, has_no_traffic: Booleans, recovered_since: Floats, signal: Signal) -> Booleans:
         """Return at which looks the candidate has recovered, has no traffic, or was just rolled back."""
-        is_over: Booleans = is_gone | (recovered_since >= signal.time)
+        is_over: Booleans = has_no_traffic | (recovered_since >= signal.time)
         windows = TimeRange(max(signal.time, int(looks[0]) - HOUR), int(looks[-1])).ends(STEP)
         if len(windows):
             rollbacks = windows[is_rolled_back(self.timeline.tested, self.candidate, windows)]
@@ -219,19 +224,23 @@ class _Test:
         has_value = sample.values.is_known
         is_open = self.entries.end[rows] > at
         if not metric.per_call:
-            sample.values.total[is_open & (sample.values.latest > at - _SETTLING)] = np.nan
+            sample.values.total[is_open & (sample.values.latest > at - _SETTLING_TIME)] = np.nan
 
-        # Users choose to rate, so those who did are compared. That more of them do must not hide harm for a whole long
-        # window. But if the candidate has fewer values, it may lack just the good ones.
+        # For an optional value, such as a rating, only the units that have it are compared. If the candidate has more
+        # values, wait at most a day for the rest, or they would hide harm for a whole long window. If it has fewer
+        # values, it may lack just the good ones, so keep all units.
         is_old = sample.time <= at - min(metric.window_us, DAY)
-        surplus = z_of_shares(has_value[is_old], sample.is_candidate[is_old])
-        if surplus < -_CLEARLY:
+        coverage_z = z_of_shares(has_value[is_old], sample.is_candidate[is_old])
+        if coverage_z < -_COVERAGE_Z:
             return sample
-        is_due = is_old if surplus > _CLEARLY else sample.time <= at - metric.window_us
+        is_due = is_old if coverage_z > _COVERAGE_Z else sample.time <= at - metric.window_us
         return sample.where(has_value | ~is_due)
 
     def _lasting_error(self, at: int) -> float:
-        """Return that of the last two periods. It changes slowly, so it is computed four times a day."""
+        """Return the persistent error of the last two periods.
+
+        It changes slowly, so it is computed four times a day.
+        """
         at = at // LONGEST_COHORT * LONGEST_COHORT
         if at not in self._lasting_errors:
             sample = self._sample(at - self.timeline.wait - 2 * period_of(self.detector.metric), at)
@@ -240,9 +249,9 @@ class _Test:
 
     def _latest_loss(self, sample: Sample) -> float:
         """Return how much worse the latest units are, in the terms of the margin."""
-        since = sample.time[sample.is_candidate][-_CHARTED:].min(initial=sample.time[-1])
+        since = sample.time[sample.is_candidate][-_CHART_UNITS:].min(initial=sample.time[-1])
         numbers = sample.where(sample.time >= since).describe()
         scale = abs(numbers["control"]) if self.detector.rule.worse_by.is_relative else 1
-        if min(numbers["units"], numbers["control_units"]) < _FEWEST_CHARTED or not scale:
+        if min(numbers["units"], numbers["control_units"]) < _MIN_CHART_UNITS or not scale:
             return math.nan
         return self.detector.loss(numbers) / scale

@@ -1,4 +1,4 @@
-"""What the detectors of all kinds of rollback rules have in common. Pure.
+"""The base class of all detectors, with their inputs and results. Pure.
 
 A detector evaluates one rule of a flag file on any events: those of the last hours in workers, and the history of a
 lake in `evidence backtest`.
@@ -26,10 +26,10 @@ from unit_metrics.unit_values.observations import NEVER, Floats, Observations
 from unit_metrics.unit_values.observing import BASIC_COLUMNS
 
 Numbers = dict[str, float]
-"""The evidence of a signal; NaN for what is not known."""
+"""The measurements behind a signal, by name; NaN if unknown."""
 
 WAITED: Final = "waited_minutes"
-"""Among the numbers of a signal: how long after their entry units counted, if not at once."""
+"""A key of a signal's numbers: how long after their entry units were counted. Absent if they counted at once."""
 
 _COUNTS: Final = frozenset({"units", "control_units", "target_units", "affected", "other_models"})
 
@@ -37,7 +37,7 @@ Rule = TypeVar("Rule", bound=RollbackRule)
 
 
 class SavedState(NamedTuple):
-    """What a rule that compares with control knows of the units that entered before a time."""
+    """The evidence that a comparison with control has accumulated from the units that entered before `through`."""
 
     through: int
     """µs."""
@@ -53,15 +53,15 @@ class TimeRange(NamedTuple):
     restarts: Mapping[Scope, int] = MappingProxyType({})
     """When the last signal of a scope has ended: what happened before counts as harmless."""
     one_in: int = 1
-    """Of how many units one was seen, chosen at random."""
+    """The sampling factor: 4 means that a random quarter of the units was observed."""
     states: Mapping[Scope, SavedState] = MappingProxyType({})
     known_until: int = NEVER
     """Up to when the tables of the rule's metric are complete."""
     most_looks: int = 600
-    """Of a comparison with control. In a longer range, it takes only every second look, or every third."""
+    """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
 
     def state_of(self, scope: Scope) -> SavedState:
-        """Return what earlier units have shown. A scope starts over when its signal has ended."""
+        """Return the saved evidence of a scope. A scope starts over when its signal has ended."""
         state = self.states.get(scope, SavedState(0))
         restart = self.restarts.get(scope, 0)
         return SavedState(restart) if restart > state.through else state
@@ -85,11 +85,11 @@ class Scale(NamedTuple):
     measure: Literal["events", "minutes", "share", "mean", "points", "loss", "relative"]
     """The last three are differences to control: of shares, in the metric's own unit, and as a share of control."""
     limit: float
-    """What was measured may not exceed it, or not fall below it."""
+    """The threshold; `worse` says which side of it is harmful."""
     window: int = 0
     """µs."""
     units: int = 0
-    """Units of a variation without which the rule cannot fire."""
+    """The minimum units per variation for the rule to fire."""
     bounds: Sequence[float] = ()
     """Other bounds for the rule, the strictest first."""
     worse: Literal["above", "below"] = "above"
@@ -97,7 +97,7 @@ class Scale(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Watch:
-    """What a rule sees of a variation, or of the whole flag: an entry for each window, in the order of their ends."""
+    """A rule's results for a variation or the whole flag, as arrays with one entry per window, in time order."""
 
     detector: "Detector[Any]"
     variation: str | None
@@ -108,14 +108,14 @@ class Watch:
     fires: Booleans
     units: Floats
     curve: Floats
-    """What the detector's `scale` describes; NaN with too few units."""
+    """The measured value, as described by the detector's `scale`; NaN with too few units."""
     describe: Callable[[int], Numbers]
     """Returns the evidence of the window with this number."""
     is_over: Callable[[Signal], Booleans]
     """Returns in which windows the harm of a signal is over."""
     segment: str | None = None
     state: SavedState | None = None
-    """What is settled after the last window."""
+    """The state from which a later evaluation can continue."""
 
     @property
     def scope(self) -> Scope:
@@ -123,7 +123,8 @@ class Watch:
 
     def signal(self, window: int) -> Signal:
         """Return the signal that the rule raises if it fires in the window with this number."""
-        since, until = int(self.since[window]), int(self.until[window])
+        since = int(self.since[window])
+        until = int(self.until[window])
         numbers = {name: value for name, value in self.describe(window).items() if math.isfinite(value)}
         return self.detector.signal(self.variation, since, until, numbers, self.segment)
 
@@ -134,7 +135,7 @@ class Detector(ABC, Generic[Rule]):
 
     contract: Contract
     name: str
-    """Of the rule."""
+    """The rule's name in the flag file."""
     rule: Rule
     other_tests: frozenset[str] = field(default=frozenset(), compare=False)
     """The versions of the flag file that tested something else."""
@@ -145,7 +146,7 @@ class Detector(ABC, Generic[Rule]):
 
     @property
     def reads(self) -> Kind | None:
-        """The kind of events that its signals are about, if it is one."""
+        """The kind of event that its signals are about; None if they concern several kinds."""
         return None
 
     @property
@@ -172,25 +173,25 @@ class Detector(ABC, Generic[Rule]):
         """Return the number of a variation in observations."""
         return sorted(self.contract.variations).index(str(variation))
 
-    def shrink(self, seen: Observations, now: int) -> Observations:  # noqa: ARG002
-        """Return the events without those that matter least, when there are too many."""
-        return seen
+    def shrink(self, observations: Observations, now: int) -> Observations:  # noqa: ARG002
+        """Drop the least important observations. Called when there are too many to keep in memory."""
+        return observations
 
     def scope(self, variation: str | None, segment: str | None = None) -> Scope:
         return Scope(self.contract.flag_key, self.name, variation, segment)
 
     @property
     @abstractmethod
-    def reach(self) -> int:
-        """How long before the end of a window the events begin that the rule needs, in µs."""
+    def lookback(self) -> int:
+        """How far before the end of a window the rule needs events, in µs."""
 
     @abstractmethod
     def observe(self, events: pa.Table) -> Observations:
-        """Return what the rule needs of the events of its flag, or of rows of `unit_events`."""
+        """Extract the rule's observations from events of its flag, or from rows of `unit_events`."""
 
     @abstractmethod
-    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        """Yield what the rule sees of each variation, or of the whole flag."""
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        """Evaluate the rule, and yield a series for each variation, or for the whole flag."""
 
     @abstractmethod
     def summary(self, signal: Signal) -> str:
@@ -204,8 +205,8 @@ class Detector(ABC, Generic[Rule]):
     def query(self, signal: Signal) -> str:
         """Return a query that counts what the rule has counted."""
 
-    def affected(self, signal: Signal) -> tuple[str, str] | None:  # noqa: ARG002
-        """Return the start of a query that defines `units`, and their harm; None if a signal is not about some."""
+    def harm_sql(self, signal: Signal) -> tuple[str, str] | None:  # noqa: ARG002
+        """Return SQL that defines `units`, and an expression for a unit's harm; None if the rule has no such units."""
         return None
 
     def signal(
@@ -230,13 +231,14 @@ class Detector(ABC, Generic[Rule]):
                 numbers={name: float(f"{value:.6g}") for name, value in numbers.items()},
                 bound=self.bound,
             ),
-            action=self._advise(variation, segment, numbers),
+            action=self._recommend_action(variation, segment, numbers),
         )
         return signal.model_copy(update={"summary": self.summary(signal)})
 
-    def _advise(self, variation: str | None, segment: str | None, numbers: Mapping[str, float]) -> Action:
+    def _recommend_action(self, variation: str | None, segment: str | None, numbers: Mapping[str, float]) -> Action:
         """Return the flag file's action, unless a rollback would not help."""
-        experiment, rollback = self.contract.experiment, self.contract.flag.rollback
+        experiment = self.contract.experiment
+        rollback = self.contract.flag.rollback
         action = (experiment and experiment.rollback_action) or Action()
         immediate = action.immediate
         if rollback and variation == rollback.default_variation:
@@ -258,10 +260,10 @@ def wait_of(signal: Signal) -> int:
 
 
 def waited(length: int) -> Numbers:
-    """Return the number that says so if units counted only some µs after their entry."""
+    """Return the entry of a signal's numbers for a wait of `length` µs; empty if there was no wait."""
     return {WAITED: length / MINUTE} if length else {}
 
 
 def published_at(events: pa.Table) -> Integers:
-    """Return when each event was published, or happened if that is later or the only time that is known, in µs."""
+    """Return the later of each event's record time and event time, in µs. The record time may be missing."""
     return np.maximum(times(pc.coalesce(events["record_time"], events["event_time"])), times(events["event_time"]))

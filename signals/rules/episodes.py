@@ -12,47 +12,47 @@ from unit_metrics.unit_values.observations import Observations
 
 def episodes(
     detector: Detector[Any],
-    seen: Observations,
+    observations: Observations,
     time_range: TimeRange,
-    known: Mapping[Scope, Signal],
+    latest_signals: Mapping[Scope, Signal],
     settled: dict[Scope, SavedState] | None = None,
 ) -> Iterator[Signal]:
     """Yield each signal when it is raised, and once more when it has ended.
 
-    `known` has the last signal of each scope. `settled` receives the states from which a later time range can go on.
+    `latest_signals` has the last signal of each scope. `settled` receives the states from which to continue later.
     """
-    newest = dict(known)
+    newest = dict(latest_signals)
     finished: set[Scope] = set()
     has_ended = True
     while has_ended:  # harm before the end of a signal does not count for the next one, so evaluate the rule again
         has_ended = False
         restarts = {scope: signal.ended for scope, signal in newest.items() if signal.ended is not None}
-        for watch in detector.watch(seen, time_range._replace(restarts=restarts)):
-            if watch.scope in finished:
+        for series in detector.watch(observations, time_range._replace(restarts=restarts)):
+            if series.scope in finished:
                 continue
-            if settled is not None and watch.state:
-                settled[watch.scope] = watch.state
+            if settled is not None and series.state:
+                settled[series.scope] = series.state
 
-            finished.add(watch.scope)
-            for signal in _follow(watch, newest.get(watch.scope)):
+            finished.add(series.scope)
+            for signal in _follow(series, newest.get(series.scope)):
                 yield signal
                 if signal.ended is not None:
-                    newest[watch.scope] = signal
-                    finished.remove(watch.scope)
+                    newest[series.scope] = signal
+                    finished.remove(series.scope)
                     has_ended = True
 
 
-def _follow(watch: Watch, signal: Signal | None) -> Iterator[Signal]:
-    """Yield the next signal unless the last one is open, and then its end, as far as they happen."""
+def _follow(series: Watch, signal: Signal | None) -> Iterator[Signal]:
+    """Yield a new signal if the rule fires and no signal is open. Then yield the open signal's end, if it ends."""
     if signal is None or signal.ended is not None:
-        fires = watch.fires
+        fires = series.fires
         if signal and signal.ended is not None:
-            fires = fires & (watch.until > signal.ended)
+            fires = fires & (series.until > signal.ended)
         if not fires.any():
             return
-        signal = watch.signal(int(np.argmax(fires)))
+        signal = series.signal(int(np.argmax(fires)))
         yield signal
 
-    ends = watch.until[watch.is_over(signal) & (watch.until > signal.time)]
+    ends = series.until[series.is_over(signal) & (series.until > signal.time)]
     if len(ends):
         yield signal.model_copy(update={"ended": int(ends[0])})

@@ -23,13 +23,16 @@ from unit_metrics.unit_values.sliding import LOOKBACK, SlidingUnits, select_rece
 from unit_metrics.unit_values.timeline import Timeline, improves_with_events
 
 LATEST: Final = HOUR
-"""How long metrics wait for outcomes that are published late, in µs; then nobody uses the flag any more."""
+"""How long to wait for outcomes that are published late, in µs. After that, the flag is taken to be unused."""
 
-_SLOWEST_EVENTS: Final = 3 * DAY
+_MAX_SLOW_EVENT_SPAN: Final = 3 * DAY
 
 
 class MetricThreshold(Threshold[MetricRule]):
-    """Compares a metric with a threshold. A quantile is beyond it if too many of its values are."""
+    """Compares a metric with a threshold.
+
+    A quantile is tested as a share: p95 is above 4,000 if more than 5% of the values are.
+    """
 
     kind = "metric"
     reads_tables = True
@@ -49,53 +52,66 @@ class MetricThreshold(Threshold[MetricRule]):
 
     @property
     def lengths(self) -> Integers:
-        """Units without an event count as healthy so far. So some span must be long enough for their events to come."""
+        """The span lengths.
+
+        Units count as healthy until their event arrives, so one span must be long enough for it.
+        """
         if self.metric.missing is None or self._is_bad_without_event:
             return super().lengths
-        return span_lengths(self.rule.window, min(max(3 * self.metric.window_us, LONGEST_SPAN), _SLOWEST_EVENTS))
+        return span_lengths(self.rule.window, min(max(3 * self.metric.window_us, LONGEST_SPAN), _MAX_SLOW_EVENT_SPAN))
 
     @property
-    def reach(self) -> int:
-        return super().reach + self._lead_time
+    def lookback(self) -> int:
+        return super().lookback + self._lead_time
 
     def observe(self, events: pa.Table) -> Observations:
         return observe_metric(self.contract, self.metric, events)
 
-    def units(self, seen: Observations, since: int) -> SlidingUnits:
+    def units(self, observations: Observations, since: int) -> SlidingUnits:
         """Return the units at once, unless later events could bring them back within the threshold."""
         if self._is_bad_without_event or self._improves_with_events:
-            timeline = Timeline(self.contract, self.metric, seen.at(seen.time >= since - self._lead_time))
+            timeline = Timeline(
+                self.contract, self.metric, observations.at(observations.time >= since - self._lead_time)
+            )
             if self._is_bad_without_event or timeline.is_repeated():
                 return SlidingUnits.of_ended_windows(timeline)
 
-        timeline = Timeline(self.contract, self.metric, select_recent(self.metric, seen, since))
+        timeline = Timeline(self.contract, self.metric, select_recent(self.metric, observations, since))
         if self.metric.missing is None:
             return SlidingUnits.of_outcomes(timeline)
         return SlidingUnits.of_exposures(timeline)
 
-    def lateness(self, seen: Observations, until: int) -> int:
-        """Return how long after `until` the outcomes are there. Before, harm would seem to be over, or to begin."""
-        times = seen.time[~seen.is_exposure]
+    def lateness(self, observations: Observations, until: int) -> int:
+        """Return how far the outcomes lag behind `until`, in µs.
+
+        Evaluating windows before their outcomes arrive could raise or end a signal wrongly.
+        """
+        times = observations.time[~observations.is_exposure]
         if not len(times) or (self.metric.missing is not None and not self._is_bad_without_event):
             return 0
         return min(max(until - int(times.max()), 0), LATEST) // STEP * STEP
 
     def finding(self, signal: Signal) -> str:
-        name, numbers, bound = self.rule.metric, signal.evidence.numbers, signal.evidence.bound or 0
+        name = self.rule.metric
+        numbers = signal.evidence.numbers
+        bound = signal.evidence.bound or 0
         units = f"{'the calls of ' * self.metric.per_call}{self.name_units(signal)}"
         if WAITED in numbers:
             units += ", at the end of their metric window"
         if self.metric.kind == "mean":
             return f"{name} was {self.figure(numbers['mean'])} on average for {units}; the threshold is {bound:g}"
 
-        share, latest = self.figure(numbers["share"]), self.name_latest_share(signal)
+        share = self.figure(numbers["share"])
+        latest = self.name_latest_share(signal)
         if self.metric.kind == "proportion":
             return f"{name} was {share} for {units}{latest}; the threshold is {percent(bound)}"
         limit = percent(self.allowed)
         return f"{name} was {self.bound_field} {bound:g} for {share} of {units}{latest}; the limit is {limit}"
 
     def scale(self) -> Scale:
-        rule, bound, kind = self.rule, self.bound, self.metric.kind
+        rule = self.rule
+        bound = self.bound
+        kind = self.metric.kind
         highest = 0.99 if kind == "proportion" else bound * 100
         bounds = sorted(round_numbers(bound / 100, highest), reverse=not self.is_upper) if bound > 0 else []
         if kind == "mean":
@@ -115,10 +131,11 @@ class MetricThreshold(Threshold[MetricRule]):
             "proportion": f"avg({'value' if self.is_upper else '1 - value'}) AS share",
             "quantile": f"avg((value {'>' if self.is_upper else '<'} {self.bound})::DOUBLE) AS share",
         }
-        return by_variation(self.affected(signal)[0], figures[self.metric.kind])
+        return by_variation(self.harm_sql(signal)[0], figures[self.metric.kind])
 
-    def affected(self, signal: Signal) -> tuple[str, str]:
-        since, until = signal.evidence.since, signal.evidence.until
+    def harm_sql(self, signal: Signal) -> tuple[str, str]:
+        since = signal.evidence.since
+        until = signal.evidence.until
         if wait := wait_of(signal):
             question = Question("ended windows", since - wait, until - wait, until)
         else:
@@ -137,6 +154,6 @@ class MetricThreshold(Threshold[MetricRule]):
 
     @property
     def _lead_time(self) -> int:
-        """How long before a span the events begin that its units depend on, in µs."""
+        """How far before a span its units' events may begin, in µs."""
         may_wait = self._is_bad_without_event or self._improves_with_events
         return LOOKBACK + may_wait * self.metric.window_us

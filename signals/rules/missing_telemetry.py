@@ -23,12 +23,12 @@ from unit_metrics.unit_values.observations import HASHES, Observations
 from unit_metrics.unit_values.observing import observe_rows
 
 _KINDS: Final = ("exposures", "outcomes")
-"""What keeps coming while a flag is in use. The label of an observation is the place of its kind."""
+"""The kinds of event that keep arriving while a flag is in use. An observation's label is an index of this tuple."""
 
-_LONGEST: Final = DAY
-"""µs after which silence is over in any case: nobody uses the flag any more."""
+_MAX_SILENCE: Final = DAY
+"""After this many µs, a silence signal ends in any case, because the flag is evidently unused."""
 
-_UNUSED: Final[frozenset[State | None]] = frozenset({"offline", "cleanup"})
+_UNUSED_STATES: Final[frozenset[State | None]] = frozenset({"offline", "cleanup"})
 """States in which no telemetry is expected."""
 
 _BOUNDS: Final = [minutes * MINUTE for minutes in (1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 90, 120, 180, 360, 720, 1440)]
@@ -52,25 +52,26 @@ class MissingTelemetry(Detector[TelemetryRule]):
         return {"record_time"}
 
     @property
-    def reach(self) -> int:
+    def lookback(self) -> int:
         return SPANS_NEEDED * (self.rule.for_ + STEP)
 
     def observe(self, events: pa.Table) -> Observations:
         """Return exposures and outcomes. The value is how long after the event each was published."""
         kind = Coded.of(events["kind"])
-        seen = observe_rows(self.contract, events)
-        seen.value = (published_at(events) - seen.time).astype(float)
-        seen.label[:] = kind.where("outcome".__eq__)
-        return seen.at((seen.variation >= 0) & ~kind.where("guardrail".__eq__))
+        observations = observe_rows(self.contract, events)
+        observations.value = (published_at(events) - observations.time).astype(float)
+        observations.label[:] = kind.where("outcome".__eq__)
+        return observations.at((observations.variation >= 0) & ~kind.where("guardrail".__eq__))
 
-    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        windows, names = time_range.ends(), sorted(self.contract.variations)
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        windows = time_range.ends()
+        names = sorted(self.contract.variations)
         if not len(windows):
             return
         span = math.ceil(self.rule.for_ / STEP)
-        arrivals = _arrivals(seen.at(seen.time >= windows[0] - STEP - self.reach))
+        arrivals = _shift_to_arrival(observations.at(observations.time >= windows[0] - STEP - self.lookback))
         events, units = _count_by_step(arrivals, len(names), windows, span)
-        is_unused = np.array([self.contract.state_at(end) in _UNUSED for end in windows.tolist()])
+        is_unused = np.array([self.contract.state_at(end) in _UNUSED_STATES for end in windows.tolist()])
 
         for variation, name in [(None, None), *enumerate(names)]:
             silence = find_silence(events, units, span, variation)
@@ -100,13 +101,15 @@ class MissingTelemetry(Detector[TelemetryRule]):
         return signal.model_copy(update={"summary": summary})
 
     def summary(self, signal: Signal) -> str:
-        numbers, span = signal.evidence.numbers, duration(signal.time - signal.evidence.since)
+        numbers = signal.evidence.numbers
+        span = duration(signal.time - signal.evidence.since)
         if "unread" in numbers:
             where = f"{numbers['unread']:,.0f} records in {numbers['partitions']:,.0f} partitions"
             return f"the pipeline has stopped: {where} were not read for {span}"
-        missing, whose = _missing(numbers), f" of {signal.variation}" if signal.variation else ""
+        missing = _missing_kinds(numbers)
+        subject = f" of {signal.variation}" if signal.variation else ""
         events = f"{sum(numbers[f'usual_{name}'] for name in missing):,.0f}"
-        return f"no {' and no '.join(missing)}{whose} for {span}, where there were {events} before"
+        return f"no {' and no '.join(missing)}{subject} for {span}, where there were {events} before"
 
     def scale(self) -> Scale:
         allowed = self.rule.for_
@@ -117,32 +120,36 @@ class MissingTelemetry(Detector[TelemetryRule]):
         return _QUERY.format(events=events_of(signal, "kind <> 'guardrail'", before=self.rule.for_))
 
 
-def _arrivals(seen: Observations) -> Observations:
+def _shift_to_arrival(observations: Observations) -> Observations:
     """Return the events at the times at which they are expected in Kafka.
 
-    Outcomes that always come twelve minutes after they happened are not missing for twelve minutes. What delays the
-    exposures of the same time as well, such as an outage or a backfill, does not count.
+    If outcomes are always published twelve minutes after they happen, that is not twelve minutes of silence. A delay
+    that also affects the exposures of the same time, such as an outage or a backfill, is not added.
     """
-    is_outcome, delay = seen.label > 0, seen.value
-    exposures, outcomes = np.flatnonzero(~is_outcome), np.flatnonzero(is_outcome)
+    is_outcome = observations.label > 0
+    delay = observations.value
+    exposures = np.flatnonzero(~is_outcome)
+    outcomes = np.flatnonzero(is_outcome)
     if not len(exposures) or not len(outcomes):
-        return seen
-    exposures = exposures[np.argsort(seen.time[exposures], kind="stable")]
-    usual = np.interp(seen.time[outcomes], seen.time[exposures], delay[exposures])
-    later = max(int(np.median(delay[outcomes] - usual)), 0)
-    return replace(seen, time=seen.time + later * is_outcome)
+        return observations
+    exposures = exposures[np.argsort(observations.time[exposures], kind="stable")]
+    exposure_delay = np.interp(observations.time[outcomes], observations.time[exposures], delay[exposures])
+    extra_delay = max(int(np.median(delay[outcomes] - exposure_delay)), 0)
+    return replace(observations, time=observations.time + extra_delay * is_outcome)
 
 
-def _count_by_step(seen: Observations, variations: int, windows: Integers, span: int) -> tuple[Integers, Integers]:
+def _count_by_step(
+    observations: Observations, variations: int, windows: Integers, span: int
+) -> tuple[Integers, Integers]:
     """Return the number of events and of units by kind, variation and step. A unit counts once in each span."""
     start = int(windows[0]) // STEP - SPANS_NEEDED * span
     shape = (len(_KINDS), variations, int(windows[-1]) // STEP - start)
-    seen = seen.at((seen.time >= start * STEP) & (seen.time < windows[-1]))
-    step = seen.time // STEP
-    cell = np.ravel_multi_index((seen.label, seen.variation, step - start), shape)
+    observations = observations.at((observations.time >= start * STEP) & (observations.time < windows[-1]))
+    step = observations.time // STEP
+    cell = np.ravel_multi_index((observations.label, observations.variation, step - start), shape)
 
-    span_cell = np.ravel_multi_index((seen.label, seen.variation, step // span - start // span), shape)
-    _, firsts = np.unique(span_cell * HASHES + seen.unit, return_index=True)
+    span_cell = np.ravel_multi_index((observations.label, observations.variation, step // span - start // span), shape)
+    _, firsts = np.unique(span_cell * HASHES + observations.unit, return_index=True)
     events, units = (np.bincount(cells, minlength=math.prod(shape)).reshape(shape) for cells in (cell, cell[firsts]))
     return events, units
 
@@ -154,7 +161,7 @@ def _describe(silence: Silence, window: int) -> Numbers:
     return numbers
 
 
-def _missing(numbers: Mapping[str, float]) -> list[str]:
+def _missing_kinds(numbers: Mapping[str, float]) -> list[str]:
     """Return which kinds were missing, given the numbers of a signal; none if the pipeline had stopped."""
     expected = [name for name in _KINDS if numbers.get(f"usual_{name}")]
     return [name for name in expected if is_next_to_none(numbers.get(name, 0), numbers[f"usual_{name}"])]
@@ -164,6 +171,6 @@ def _is_over(silence: Silence, is_unused: Booleans, windows: Integers, signal: S
     """Return in which windows the events are back, or are no longer expected."""
     numbers = signal.evidence.numbers
     are_back = np.ones(len(windows), bool)
-    for name in _missing(numbers):
+    for name in _missing_kinds(numbers):
         are_back &= silence.events[_KINDS.index(name)] > max(RESUMED * numbers[f"usual_{name}"], 1)
-    return are_back | silence.is_unassigned | is_unused | (windows > signal.time + _LONGEST)
+    return are_back | silence.is_unassigned | is_unused | (windows > signal.time + _MAX_SILENCE)

@@ -43,10 +43,10 @@ class _RequestThreshold(Threshold[_Rule]):
         return Scale(self.title, "share", self.allowed, rule.window, rule.minimum_units, round_numbers(0.001, 1))
 
     def query(self, signal: Signal) -> str:
-        return by_variation(self.affected(signal)[0], "avg(value) AS share")
+        return by_variation(self.harm_sql(signal)[0], "avg(value) AS share")
 
-    def affected(self, signal: Signal) -> tuple[str, str]:
-        exposures = events_of(signal, "kind = 'exposure'", before=self.reach, after=self.rule.window)
+    def harm_sql(self, signal: Signal) -> tuple[str, str]:
+        exposures = events_of(signal, "kind = 'exposure'", before=self.lookback, after=self.rule.window)
         return f"{attempts.attempts_sql(self.contract, exposures)}, {self.units_sql(signal)}", "nullif(value, 0)"
 
 
@@ -61,8 +61,8 @@ class Failures(_RequestThreshold[FailureRule]):
     def observe_exposures(self, exposures: pa.Table) -> Observations:
         return attempts.observe_failures(self.contract, exposures, with_cancelled=self.rule.cancelled)
 
-    def units(self, seen: Observations, since: int) -> SlidingUnits:
-        return attempts.failure_rates(seen, since)
+    def units(self, observations: Observations, since: int) -> SlidingUnits:
+        return attempts.failure_rates(observations, since)
 
     def units_sql(self, signal: Signal) -> str:
         return attempts.failure_rates_sql(during(signal), with_cancelled=self.rule.cancelled)
@@ -84,15 +84,15 @@ class Fallbacks(_RequestThreshold[FallbackRule]):
     def observe_exposures(self, exposures: pa.Table) -> Observations:
         return fallbacks.observe_answers(self.contract, exposures)
 
-    def units(self, seen: Observations, since: int) -> SlidingUnits:
-        return fallbacks.fallback_units(seen, since)
+    def units(self, observations: Observations, since: int) -> SlidingUnits:
+        return fallbacks.fallback_units(observations, since)
 
     def units_sql(self, signal: Signal) -> str:
         with_other_models = signal.variation if signal.evidence.numbers.get(_OTHER_MODELS) else None
         return fallbacks.fallback_units_sql(self.contract, during(signal), with_other_models)
 
-    def count_causes(self, seen: Observations, variation: int, since: int, until: int) -> Numbers:
-        times = seen.time[fallbacks.is_other_model(seen) & (seen.variation == variation)]
+    def count_causes(self, observations: Observations, variation: int, since: int, until: int) -> Numbers:
+        times = observations.time[fallbacks.is_other_model(observations) & (observations.variation == variation)]
         return {_OTHER_MODELS: int(np.count_nonzero((times >= since) & (times < until)))} if len(times) else {}
 
     def finding(self, signal: Signal) -> str:

@@ -1,7 +1,8 @@
 """Detects segments that are worse than in control: `{attribute: plan, segments: [team], metric: …, worseBy: 0.05}`.
 
-It is harm if a variation is worse by more than the rule allows, and not by chance. That is tested once an hour for all
-units, and for those since the day before alone, as older ones hide new harm. Pure.
+The rule fires if a variation is worse by more than `worseBy`, and a sequential test shows that it differs from control.
+With `worseBy: 0.05`, 72% against control's 80% fires once it is significant; 77% never fires. The test runs hourly on
+all units, and separately on the units since the previous day, because older units dilute new harm. Pure.
 """
 
 import math
@@ -33,13 +34,13 @@ LOOK: Final = HOUR
 
 _HISTORY: Final = 30 * DAY
 _SHORT_HISTORY: Final = 3 * DAY
-"""Workers compare the units of so many days. For a segment that does not fit into memory, a few days are enough."""
+"""How far back workers compare units. The short history applies to a segment that does not fit into memory."""
 
 _ALPHA: Final = 0.01
 """The chance that a rule fires by mistake, over all looks, segments and variations, if nothing differs."""
 
 _DAILY_TESTS: Final = 300
-"""A month of days, each with a test of its own. Together they add a tenth to that chance."""
+"""Each day's test gets 1/300 of `_ALPHA` (Bonferroni), so 30 daily tests add a tenth to the false alarm rate."""
 
 
 class SegmentHarm(AgainstControl[SegmentRule]):
@@ -49,7 +50,7 @@ class SegmentHarm(AgainstControl[SegmentRule]):
     interval = LOOK
 
     @property
-    def reach(self) -> int:
+    def lookback(self) -> int:
         return _HISTORY + self.wait
 
     @property
@@ -60,7 +61,7 @@ class SegmentHarm(AgainstControl[SegmentRule]):
 
     @property
     def needed(self) -> int:
-        """Units with a value, in both variations."""
+        """How many units with a value each of the two variations needs."""
         return max(self.rule.minimum_units, units_needed(self.metric.kind))
 
     @property
@@ -68,32 +69,34 @@ class SegmentHarm(AgainstControl[SegmentRule]):
         return super().columns | {"attributes", "contract_version"}
 
     def label(self, events: pa.Table) -> Integers:
-        """Return the place of each event's segment in the rule; one after the last for all other segments."""
-        places = {segment: place for place, segment in enumerate(self.rule.segments)}
+        """Return the index of each event's segment in the rule. All other segments share the next free index."""
+        indices = {segment: index for index, segment in enumerate(self.rule.segments)}
         attribute = Coded.of(lookup(events["attributes"], self.rule.attribute))
-        labels = attribute.numbers(lambda segment: places.get(segment, len(self.rule.segments)))
+        labels = attribute.numbers(lambda segment: indices.get(segment, len(self.rule.segments)))
         labels[Coded.of(events["contract_version"]).where(self.other_tests.__contains__)] = UNTESTED
         return labels
 
-    def shrink(self, seen: Observations, now: int) -> Observations:
+    def shrink(self, observations: Observations, now: int) -> Observations:
         """Drop the units of other segments, and if that saves little, the older days."""
-        kept = seen.at(self._is_watched(seen) | (seen.time >= now - LOOK))  # an exposure may still be on its way
-        if len(kept) < len(seen) / 2:
-            return kept
-        return kept.at(kept.time >= now - _SHORT_HISTORY - self.wait)
+        relevant = observations.at(
+            self._is_watched(observations) | (observations.time >= now - LOOK)
+        )  # an exposure may still be on its way
+        if len(relevant) < len(observations) / 2:
+            return relevant
+        return relevant.at(relevant.time >= now - _SHORT_HISTORY - self.wait)
 
-    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
         times = time_range.ends(LOOK)
         if self.contract.control is None or not len(times):
             return
-        timeline = Timeline(self.contract, self.metric, seen.at(self._is_watched(seen)))
+        timeline = Timeline(self.contract, self.metric, observations.at(self._is_watched(observations)))
         entries_since = lru_cache(maxsize=2)(timeline.first_entries)
         candidates = [name for name in self.contract.variations if name != self.contract.control]
 
-        for place in range(len(self.rule.segments)):
-            traffic = timeline.tested.at(timeline.tested.label == place)
+        for index in range(len(self.rule.segments)):
+            traffic = timeline.tested.at(timeline.tested.label == index)
             for name in candidates if len(traffic) else ():
-                test = _Test(self, entries_since, place, self.number_of(name), time_range)
+                test = _Test(self, entries_since, index, self.number_of(name), time_range)
                 yield self._watch_segment(test, name, traffic, int(timeline.tested.time.min()))
 
     def _watch_segment(self, test: "_Test", variation: str, traffic: Observations, first_exposure: int) -> Watch:
@@ -101,24 +104,25 @@ class SegmentHarm(AgainstControl[SegmentRule]):
         begin = max(test.time_range.restarts.get(self.scope(variation, segment), 0), first_exposure)
         times = test.time_range.ends(LOOK)
         looks = [test.look(begin, at) for at in times.tolist()]
-        is_gone = is_abandoned(traffic, test.candidate, times)
+        has_no_traffic = is_abandoned(traffic, test.candidate, times)
         return Watch(
             detector=self,
             variation=variation,
             segment=segment,
             since=np.array([look.since for look in looks]),
             until=times,
-            fires=np.array([look.harm >= 1 for look in looks]) & ~is_gone,
+            fires=np.array([look.harm >= 1 for look in looks]) & ~has_no_traffic,
             units=np.array([look.numbers["units"] for look in looks]),
             curve=np.array([look.loss for look in looks]),
             describe=lambda number: looks[number].numbers,
-            is_over=partial(test.is_over, traffic, times, is_gone),
+            is_over=partial(test.is_over, traffic, times, has_no_traffic),
         )
 
     def summary(self, signal: Signal) -> str:
-        numbers, whose = signal.evidence.numbers, f"{signal.variation} in {signal.segment}"
+        numbers = signal.evidence.numbers
+        subject = f"{signal.variation} in {signal.segment}"
         values = f"{amount(numbers.get('value'))} instead of control's {amount(numbers.get('control'))}"
-        return f"{self.rule.metric} of {whose} is {values}; a difference of {self.rule.worse_by:g} is too much"
+        return f"{self.rule.metric} of {subject} is {values}; a difference of {self.rule.worse_by:g} is too much"
 
     def scale(self) -> Scale:
         rule = self.rule
@@ -131,10 +135,12 @@ class SegmentHarm(AgainstControl[SegmentRule]):
             bounds=[rule.worse_by * factor for factor in (0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 10)],
         )
 
-    def _is_watched(self, seen: Observations) -> Booleans:
+    def _is_watched(self, observations: Observations) -> Booleans:
         """Return which events are of units that were ever in one of the rule's segments."""
-        is_member = seen.is_exposure & (seen.label >= 0) & (seen.label < len(self.rule.segments))
-        return np.asarray(pc.is_in(seen.unit, pa.array(np.append(seen.unit[is_member], EVERY_SAMPLE))))
+        is_member = (
+            observations.is_exposure & (observations.label >= 0) & (observations.label < len(self.rule.segments))
+        )
+        return np.asarray(pc.is_in(observations.unit, pa.array(np.append(observations.unit[is_member], EVERY_SAMPLE))))
 
 
 class _Look(NamedTuple):
@@ -159,9 +165,9 @@ class _Test:
     time_range: TimeRange
 
     def look(self, begin: int, at: int) -> _Look:
-        """Test all units since a time, and the recent ones; return what shows harm more clearly."""
+        """Test all units since `begin`, and the recent units alone. Return the result that shows harm more clearly."""
         looks = []
-        for since, tests in self._scopes(begin, at).items():
+        for since, tests in self._test_starts(begin, at).items():
             sample, look = self._measure(since, at)
             excess = look.loss / self.detector.rule.worse_by
             if excess >= 1:
@@ -169,11 +175,11 @@ class _Test:
             looks.append(look)
         return max(looks, key=lambda look: look.harm)
 
-    def is_over(self, traffic: Observations, looks: Integers, is_gone: Booleans, signal: Signal) -> Booleans:
+    def is_over(self, traffic: Observations, looks: Integers, has_no_traffic: Booleans, signal: Signal) -> Booleans:
         """Return at which looks the variation is rolled back or was restarted, or its harm has clearly fallen."""
         since = max(signal.time, int(looks[0]) - 2 * LOOK)
         restarted = restarts(traffic, self.candidate, since, int(looks[-1]))
-        is_over = is_gone | np.isin(looks, np.ceil(restarted / LOOK) * LOOK)
+        is_over = has_no_traffic | np.isin(looks, np.ceil(restarted / LOOK) * LOOK)
         for number, at in enumerate(looks.tolist()):
             if at > signal.time and self._has_recovered(signal, at):
                 is_over[number] = True
@@ -181,18 +187,19 @@ class _Test:
         return is_over
 
     def _has_recovered(self, signal: Signal, at: int) -> bool:
-        """Return whether the units since a signal are within the margin, and clearly better than its own."""
-        numbers, allowed = signal.evidence.numbers, self.detector.rule.worse_by
+        """Return whether the units since a signal are within the margin, and clearly better than before it."""
+        numbers = signal.evidence.numbers
+        allowed = self.detector.rule.worse_by
         signalled_loss = abs(numbers.get("control", 0) - numbers.get("value", 0))
         margin = Margin(max(signalled_loss, allowed), is_relative=False)
-        for since in self._scopes(signal.time, at):
+        for since in self._test_starts(signal.time, at):
             sample, look = self._measure(since, at)
             if look.loss < allowed and self._significance(sample, margin, 1) <= -1:
                 return True
         return False
 
-    def _scopes(self, begin: int, at: int) -> dict[int, int]:
-        """Return the start of each test, and how many such tests share the chance of a mistake."""
+    def _test_starts(self, begin: int, at: int) -> dict[int, int]:
+        """Return the start time of each test, and the number by which its alpha is divided."""
         day_before = self._entered_until(at) // DAY * DAY - DAY
         return {begin: 1, day_before: _DAILY_TESTS} if day_before > begin else {begin: 1}
 
@@ -200,7 +207,8 @@ class _Test:
         return min(at, self.time_range.known_until) - self.detector.wait
 
     def _measure(self, since: int, at: int) -> tuple[Sample, _Look]:
-        detector, entries = self.detector, self.entries_since(since)
+        detector = self.detector
+        entries = self.entries_since(since)
         until = self._entered_until(at)
         rows = entries.between(since, until, [detector.number_of(detector.contract.control), self.candidate])
         sample = detector.sample(entries, rows[entries.exposures.label[rows] == self.segment], at)
@@ -214,5 +222,5 @@ class _Test:
         """Return 1 or more if the variation is shown to be worse by more than a margin, and -1 or less if by less."""
         contract = self.detector.contract
         alpha = _ALPHA / tests / len(self.detector.rule.segments) / (len(contract.variations) - 1)
-        known = sample.where(sample.values.is_known)
-        return known.cohorts(margin).significance(boundary(len(known.time), tuned_to(contract), alpha))
+        with_values = sample.where(sample.values.is_known)
+        return with_values.cohorts(margin).significance(boundary(len(with_values.time), tuned_to(contract), alpha))

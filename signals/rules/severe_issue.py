@@ -23,9 +23,9 @@ from unit_metrics.unit_values.observations import EVERY_SAMPLE, Floats, Observat
 from unit_metrics.unit_values.observing import observe_rows, of_kind
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
-_READ: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
+_REPORT_COLUMNS: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
 
-_YES: Final = 0.5
+_MIN_POSITIVE_SCORE: Final = 0.5
 """The least score of a guardrail that reports an issue."""
 
 _MILLISECOND: Final = 1_000
@@ -58,13 +58,13 @@ class SevereIssue(Detector[GuardrailRule]):
     """Fires for each variation at the first report."""
 
     kind = "severe_issue"
-    reach = QUIET + REACH
+    lookback = QUIET + REACH
     columns = _COLUMNS
 
     def is_reported(self, events: pa.Table) -> Booleans:
-        """Return which events report an issue of the rule: neither information, nor a value that stands for no.
+        """Return which events report one of the rule's issues.
 
-        A value is a boolean, a count, or a score, of which less than a half says no.
+        Events with severity `info` do not. Nor do events whose value, a boolean, count or score, is below 0.5 in size.
         """
         is_issue = Coded.of(events["guardrail"]).where(self.rule.guardrails.__contains__)
         is_issue &= Coded.of(events["severity"]).where(lambda severity: severity != "info")
@@ -72,9 +72,9 @@ class SevereIssue(Detector[GuardrailRule]):
             is_issue &= is_set(events["confirmed"])
 
         _, values, row = entries(events["values"])
-        says_yes = np.zeros(len(events), bool)
-        says_yes[row[np.abs(values.to_numpy()) >= _YES]] = True
-        return is_issue & says_yes
+        is_positive = np.zeros(len(events), bool)
+        is_positive[row[np.abs(values.to_numpy()) >= _MIN_POSITIVE_SCORE]] = True
+        return is_issue & is_positive
 
     def observe(self, events: pa.Table) -> Observations:
         """Return the reports, and the exposures, which show a restart."""
@@ -83,17 +83,18 @@ class SevereIssue(Detector[GuardrailRule]):
         reports.time = published_at(rows)  # people may confirm an issue days later
         reports.unit[:] = EVERY_SAMPLE
         reports.value[:] = 1
-        seen = together([reports, observe_rows(self.contract, of_kind(events, "exposure"))])
-        return seen.at(seen.variation >= 0)
+        observations = together([reports, observe_rows(self.contract, of_kind(events, "exposure"))])
+        return observations.at(observations.variation >= 0)
 
-    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
-        windows, names = time_range.ends(), sorted(self.contract.variations)
-        reports = seen.at(~seen.is_exposure)
-        new = count_by_window(reports, reports.time + STEP, len(names), windows)
-        recent = count_by_window(reports, reports.time + QUIET, len(names), windows)
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
+        windows = time_range.ends()
+        names = sorted(self.contract.variations)
+        reports = observations.at(~observations.is_exposure)
+        new_reports = count_by_window(reports, reports.time + STEP, len(names), windows)
+        recent_reports = count_by_window(reports, reports.time + QUIET, len(names), windows)
 
         def describe(variation: int, window: int) -> Numbers:
-            return {"events": new[variation, window]}
+            return {"events": new_reports[variation, window]}
 
         for variation, name in enumerate(names):
             yield Watch(
@@ -101,11 +102,11 @@ class SevereIssue(Detector[GuardrailRule]):
                 variation=name,
                 since=windows - STEP,
                 until=windows,
-                fires=new[variation] > 0,
+                fires=new_reports[variation] > 0,
                 units=np.zeros(len(windows)),  # the rule needs none
-                curve=new[variation],
+                curve=new_reports[variation],
                 describe=partial(describe, variation),
-                is_over=partial(_is_over, seen, variation, recent[variation], windows),
+                is_over=partial(_is_over, observations, variation, recent_reports[variation], windows),
             )
 
     def summary(self, signal: Signal) -> str:
@@ -130,18 +131,19 @@ class SevereIssue(Detector[GuardrailRule]):
         )
 
     def incidents_query(self, signal: Signal) -> str:
-        """Return a query for the first reports with their traces, each with the number of all, and of their units."""
+        """Return a query for the first reports and their traces. Each row also has the total reports and units."""
         return _INCIDENTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
 
     def signal_reports(self, events: pa.Table, flag_keys: Coded, partition: int) -> Iterator[Signal]:
         """Yield a signal for the first and the last report of each variation, among the events of any flags."""
-        is_own = flag_keys.where(self.contract.flag_key.__eq__)
-        reports = events.filter(pa.array(is_own & self.is_reported(events)))
+        is_this_flag = flag_keys.where(self.contract.flag_key.__eq__)
+        reports = events.filter(pa.array(is_this_flag & self.is_reported(events)))
         published = published_at(reports)
         variations = Coded.of(reports["variation"]).codes
         for variation in dict.fromkeys(variations.tolist()):
             rows = np.flatnonzero(variations == variation)
-            first, last = rows[published[rows].argmin()], rows[published[rows].argmax()]
+            first = rows[published[rows].argmin()]
+            last = rows[published[rows].argmax()]
             for row in dict.fromkeys([first, last]):
                 yield self._signal_report(reports.slice(row, 1), partition)
 
@@ -151,17 +153,17 @@ class SevereIssue(Detector[GuardrailRule]):
         happened = int(times(report["event_time"])[0]) // _MILLISECOND * _MILLISECOND
         at = (int(published_at(report)[0]) // _MILLISECOND + 1) * _MILLISECOND
         signal = self.signal(row["variation"], happened, at, {"events": 1})
-        place = OffsetRange(topic=row["topic"], partition=partition, first=row["offset"], last=row["offset"])
-        signal = signal.with_evidence(until=happened + _MILLISECOND, offsets=(place,))
+        offsets = OffsetRange(topic=row["topic"], partition=partition, first=row["offset"], last=row["offset"])
+        signal = signal.with_evidence(until=happened + _MILLISECOND, offsets=(offsets,))
         return signal.model_copy(update={"summary": self._name_issue(row["variation"], row["guardrail"])})
 
 
 def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch], partition: int) -> Iterator[Signal]:
     """Yield the signals in the events that a worker has just read, so that they come within a second.
 
-    A signal's time is when the issue was reported; its evidence is when that happened.
+    A signal's time is when the issue was reported. Its evidence has the time when the issue happened.
     """
-    batches = [batch.select(_READ) for batch in events if batch["kind"][0].as_py() == "guardrail"]
+    batches = [batch.select(_REPORT_COLUMNS) for batch in events if batch["kind"][0].as_py() == "guardrail"]
     if not batches:
         return
     guardrails = pa.Table.from_batches(batches).unify_dictionaries()
@@ -172,12 +174,14 @@ def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch
                 yield from SevereIssue(contract, name, rule).signal_reports(guardrails, flag_keys, partition)
 
 
-def _is_over(seen: Observations, variation: int, recent: Floats, windows: Integers, signal: Signal) -> Booleans:
+def _is_over(
+    observations: Observations, variation: int, recent_reports: Floats, windows: Integers, signal: Signal
+) -> Booleans:
     """Return in which windows the reports have been quiet for long enough, or the variation was restarted.
 
     A rollback alone does not end the signal, since reviewers keep confirming earlier answers.
     """
-    is_quiet: Booleans = (recent == 0) & (windows > signal.time + QUIET)
+    is_quiet: Booleans = (recent_reports == 0) & (windows > signal.time + QUIET)
     since = max(signal.time, int(windows[0]) - QUIET)
-    restarted = restarts(seen.at(seen.is_exposure), variation, since, int(windows[-1]))
+    restarted = restarts(observations.at(observations.is_exposure), variation, since, int(windows[-1]))
     return is_quiet | np.isin(windows, restarted)

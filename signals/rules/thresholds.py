@@ -1,7 +1,7 @@
-"""What the rules have in common that compare recent units with a threshold: `{above: 0.05, window: 15m}`. Pure.
+"""The base class of the detectors that compare recent units with a threshold: `{above: 0.05, window: 15m}`. Pure.
 
-One fires when so many affected units have a chance below one in a million if the true rate were the threshold, so a
-healthy rate near the threshold raises no alarm.
+A rule on a share uses a one-sided binomial test at p < 0.000001, so that a healthy rate near the threshold raises no
+alarm. With a threshold of 5%, 10 affected units of 100 do not fire the rule, but 20 of 100 do.
 """
 
 import math
@@ -40,7 +40,7 @@ class Threshold(Detector[_Rule]):
         """How the events of a unit become one number."""
 
     @abstractmethod
-    def units(self, seen: Observations, since: int) -> SlidingUnits:
+    def units(self, observations: Observations, since: int) -> SlidingUnits:
         """Return the units of the spans that begin at a time or later, in µs."""
 
     @abstractmethod
@@ -62,33 +62,33 @@ class Threshold(Detector[_Rule]):
 
     @property
     def lengths(self) -> Integers:
-        """Of the spans that the rule tests, in µs."""
+        """The lengths of the spans that the rule tests, in µs."""
         return span_lengths(self.rule.window)
 
     @property
-    def reach(self) -> int:
+    def lookback(self) -> int:
         return int(self.lengths[-1]) + STEP
 
     @property
     def allowed(self) -> float:
-        """The share that may be beyond the threshold; of a proportion, too many yes are, or too many no."""
+        """The share of units that may be affected: 0.05 for `above: 0.05`, for `below: 0.95`, or for a limit on p95."""
         upper = self.bound if self.metric.quantile is None else 1 - self.metric.quantile
         return upper if self.is_upper else 1 - upper
 
-    def watch(self, seen: Observations, time_range: TimeRange) -> Iterator[Watch]:
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[Watch]:
         windows = time_range.ends()
         if not len(windows):
             return
         lengths = self.lengths if any(windows % SLOW_STEP == 0) else self.lengths[: WINDOW_SPAN + 1]
-        units = self.units(seen, int(windows[0] - max(lengths[-1], REACH)))
-        test = self._test(units, lengths, time_range)
+        units = self.units(observations, int(windows[0] - max(lengths[-1], REACH)))
+        test = self._build_test(units, lengths, time_range)
         since = windows - lengths[test.reported_span]
 
         def describe(variation: int, target: Target | None, window: int) -> Numbers:
             numbers = test.describe(variation, window) | waited(units.delay)
             if target:
                 numbers |= target.describe(window)
-            numbers |= self.count_causes(seen, variation, since[variation, window], windows[window])
+            numbers |= self.count_causes(observations, variation, since[variation, window], windows[window])
             return time_range.scale_up(numbers)
 
         target_name = target_of(self.contract)
@@ -106,7 +106,7 @@ class Threshold(Detector[_Rule]):
                 is_over=partial(_is_over, test, units, variation, target),
             )
 
-    def count_causes(self, seen: Observations, variation: int, since: int, until: int) -> Numbers:  # noqa: ARG002
+    def count_causes(self, observations: Observations, variation: int, since: int, until: int) -> Numbers:  # noqa: ARG002
         """Return further numbers for the signal of a span of time."""
         return {}
 
@@ -123,38 +123,42 @@ class Threshold(Detector[_Rule]):
         return percent(1 - rate if self.metric.kind == "proportion" and not self.is_upper else rate)
 
     def name_units(self, signal: Signal) -> str:
-        numbers, span = signal.evidence.numbers, duration(signal.time - signal.evidence.since)
+        numbers = signal.evidence.numbers
+        span = duration(signal.time - signal.evidence.since)
         return f"{'about ' * ('one_in' in numbers)}{numbers['units']:,.0f} units of {signal.variation} in {span}"
 
     def name_latest_share(self, signal: Signal) -> str:
         """Return the share of the latest units in brackets, if it is worse than that of the signal."""
-        numbers, span = signal.evidence.numbers, duration(signal.time - signal.evidence.since)
+        numbers = signal.evidence.numbers
+        span = duration(signal.time - signal.evidence.since)
         if numbers["lately"] <= numbers["share"]:
             return ""
         latest = duration(numbers["lately_minutes"] * MINUTE).removeprefix("1 ").removesuffix(f" {span.split()[1]}")
         return f" ({self.figure(numbers['lately'])} in the last {latest})"
 
-    def _test(self, units: SlidingUnits, lengths: Integers, time_range: TimeRange) -> ThresholdTest:
+    def _build_test(self, units: SlidingUnits, lengths: Integers, time_range: TimeRange) -> ThresholdTest:
         windows = time_range.ends()
         restarts = np.array([time_range.restarts.get(self.scope(name), 0) for name in sorted(self.contract.variations)])
-        sums = np.stack([self._sum_up(units, windows, length, restarts) for length in lengths.tolist()], axis=1)
+        sums = np.stack([self._sum_terms(units, windows, length, restarts) for length in lengths.tolist()], axis=1)
 
         minimum = self.rule.minimum_units / time_range.one_in
         if self.metric.kind == "mean":
             return ThresholdTest(Means.of_sums(sums), lengths, windows, self.bound, minimum, self.is_upper)
         return ThresholdTest(Shares.of_sums(sums), lengths, windows, self.allowed, minimum)
 
-    def _sum_up(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
+    def _sum_terms(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
         """Return the sums of one span's terms, by term, variation and window.
 
-        Harm before the restart of a variation has had its signal. Means leave it out. For shares it is harmless, so
-        that the rule need not wait for `minimumUnits` again.
+        Harm before a variation's restart was already signalled. Means omit these units. Shares count them as
+        unaffected, so that the rule need not wait for `minimumUnits` again.
         """
-        stays = units.stays(windows, length)
-        unit, since, until = stays.firsts.unit, stays.firsts.time, windows[stays.begin]
+        ranges = units.stays(windows, length)
+        unit = ranges.firsts.unit
+        since = ranges.firsts.time
+        until = windows[ranges.begin]
         values = since_restart = units.values(unit, since, until)
 
-        restart = restarts[stays.firsts.variation] - units.delay
+        restart = restarts[ranges.firsts.variation] - units.delay
         if (since < restart).any():
             since_restart = units.values(unit, np.maximum(since, restart), until)
             since_restart.total[(since < restart) & units.enter_at_exposure] = np.nan
@@ -164,7 +168,7 @@ class Threshold(Detector[_Rule]):
             terms = Means.terms(np.nan_to_num(since_restart.total), size, self.bound)
         else:
             terms = Shares.terms(self._count_affected(since_restart), values.size * values.is_known)
-        return np.array([sum_by_window(stays, term, len(restarts), len(windows)) for term in terms])
+        return np.array([sum_by_window(ranges, term, len(restarts), len(windows)) for term in terms])
 
     def _count_affected(self, values: UnitValues) -> Floats:
         if self.metric.kind == "quantile":
@@ -172,17 +176,21 @@ class Threshold(Detector[_Rule]):
         return np.nan_to_num(values.total if self.is_upper else values.size - values.total)
 
 
-def round_numbers(least: float, most: float) -> list[float]:
-    """Return the numbers of two digits in this range, such as 0.034 and 4,100."""
-    powers = range(math.floor(math.log10(least)) - 1, math.ceil(math.log10(most)))
+def round_numbers(minimum: float, maximum: float) -> list[float]:
+    """Return the numbers with two significant digits in this range, such as 0.034 and 4,100."""
+    powers = range(math.floor(math.log10(minimum)) - 1, math.ceil(math.log10(maximum)))
     numbers = [float(f"{digits}e{power}") for power in powers for digits in range(10, 100)]
-    return [number for number in numbers if least <= number <= most]
+    return [number for number in numbers if minimum <= number <= maximum]
 
 
 def _is_over(
     test: ThresholdTest, units: SlidingUnits, variation: int, target: Target | None, signal: Signal
 ) -> Booleans:
-    """Return in which windows a signal ends. Shared harm ends with the target's, so that a new signal can roll back."""
+    """Return in which windows a signal ends.
+
+    If the rollback target shared the harm, the signal also ends when the target recovers, so that a new signal can
+    cause a rollback.
+    """
     # Units that have just entered look healthy until their events come, so a shorter span shows no recovery.
     is_provisional = units.enter_at_exposure and not units.delay
     shortest = signal.time - signal.evidence.since if is_provisional else 0

@@ -5,8 +5,9 @@ the level of both variations. A fifth of the stake is placed at the start. The r
 days, so that harm which begins later is found too. By Ville's inequality, the wealth then reaches 1/alpha in those days
 with a chance of at most alpha, however often one looks.
 
-Of the two ways to count units without a value, the one with less wealth counts. So a variation never looks worse
-because its values come sooner or later.
+For example, with alpha = 1% the rule fires once the total stake of 1 has grown to 100. Missing values are imputed both
+as good and as bad, and the lower wealth counts. So a variation never looks worse because its values arrive sooner or
+later.
 """
 
 import math
@@ -24,19 +25,21 @@ _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
 _STAKE_RATE: Final = 0.8 / (14 * DAY)
 
 FIRST_STAKE: Final = np.full((2, len(_BETS)), math.log(0.2))
-"""The log of the wealth before the first cohort, by the way of counting units without a value, and by bet."""
+"""The log of the wealth before the first cohort, by imputation and bet."""
 
 
 def log_wealth(cohorts: Cohorts, before: Floats) -> Floats:
-    """Return the log of the wealth after each cohort, by way of counting, bet and cohort."""
+    """Return the log of the wealth after each cohort, by imputation, bet and cohort."""
     step = np.maximum(cohorts.largest_step, 1e-3)[:, np.newaxis]
-    price = (np.expm1(_BETS * step) - _BETS * step) / step**2  # Bennett's bound, which holds for rare events too
-    gain = _BETS * cohorts.excess[:, np.newaxis] - price * cohorts.variance[:, np.newaxis]
+    variance_penalty = (
+        np.expm1(_BETS * step) - _BETS * step
+    ) / step**2  # Bennett's bound, which holds for rare events too
+    gain = _BETS * cohorts.excess[:, np.newaxis] - variance_penalty * cohorts.variance[:, np.newaxis]
 
-    gained = np.cumsum(gain, axis=-1)
+    cumulative_gain = np.cumsum(gain, axis=-1)
     stake = np.log(_STAKE_RATE * (cohorts.until - cohorts.since))
-    stakes = np.logaddexp.accumulate(stake - (gained - gain), axis=-1)
-    wealth: Floats = gained + np.logaddexp(before[..., np.newaxis], stakes)
+    stakes = np.logaddexp.accumulate(stake - (cumulative_gain - gain), axis=-1)
+    wealth: Floats = cumulative_gain + np.logaddexp(before[..., np.newaxis], stakes)
     return wealth
 
 

@@ -1,6 +1,6 @@
 """Tells silence from traffic that fades, and from a variation whose units have moved to others. Pure.
 
-Time is counted in steps. A *span* has as many steps as the rule allows silence to last.
+Time is counted in steps of 20 s. A *span* is the silence that the rule allows: 30 steps for `for: 10m`.
 """
 
 import math
@@ -13,19 +13,23 @@ import numpy as np
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.population.silences import has_stopped, is_next_to_none, running_total
 
-_BASELINE: Final = 3
+_BASELINE_SPANS: Final = 3
 """How many spans before the silence had to have events. Traffic that fades in the evening raises no alarm then."""
 
-SPANS_NEEDED: Final = _BASELINE + 2
-"""Up to the end of a window. A silence of two spans has had its signal."""
+SPANS_NEEDED: Final = _BASELINE_SPANS + 2
+"""The spans needed up to the end of a window: the baseline, and two more. A longer silence was already signalled."""
 
 RESUMED: Final = 0.05
-"""The share of the usual events from which a silence is over. It may have begun at noon, and end at night."""
+"""The share of the usual events that ends a silence. It is low because a silence may begin at noon and end at night."""
 
 _LOST_OF_VARIATION: Final = 0.7
 _LOST_OF_FLAG: Final = 0.2
 _LOST_DEVIATIONS: Final = 5
-"""The whole flag must lack so many exposures, or a silent variation's units went to other variations."""
+"""A variation's exposures count as lost only if the flag's total drops too.
+
+The drop must reach 70% of the variation's usual count, 20% of the flag's, and 5 Poisson standard deviations. Otherwise
+the units were just reassigned to other variations.
+"""
 
 
 class Silence(NamedTuple):
@@ -39,7 +43,7 @@ class Silence(NamedTuple):
     """Per span, for each kind of event."""
     usual_units: Integers
     is_unassigned: Booleans
-    """Whether the other variations have the units of this one."""
+    """Whether this variation's units were reassigned to other variations."""
 
 
 @dataclass(frozen=True)
@@ -54,12 +58,12 @@ class _Counts:
         return running_total(self.by_step)
 
     def total(self, last: Integers, steps: int) -> Integers:
-        """Return the sum of so many steps, up to each of the steps `last`."""
+        """Return the sum over `steps` steps that end at each step in `last`."""
         return self._running.take(last + 1, mode="clip") - self._running.take(last + 1 - steps, mode="clip")
 
     def usual(self, last: Integers) -> Integers:
-        """Return the least sum of the baseline's spans, up to each of the steps `last`."""
-        totals = [self.total(last - earlier * self.span, self.span) for earlier in range(_BASELINE)]
+        """Return the lowest count of any baseline span, for baselines that end at each step in `last`."""
+        totals = [self.total(last - earlier * self.span, self.span) for earlier in range(_BASELINE_SPANS)]
         return np.asarray(np.min(totals, axis=0))
 
     def last_active(self, end: Integers) -> Integers:
@@ -71,7 +75,7 @@ class _Counts:
 
     def is_active(self, end: Integers) -> Booleans:
         """Return whether the last half of a span has events."""
-        expected = self.total(end - self.span, _BASELINE * self.span) / _BASELINE
+        expected = self.total(end - self.span, _BASELINE_SPANS * self.span) / _BASELINE_SPANS
         return ~is_next_to_none(self.total(end, math.ceil(self.span / 2)), expected)
 
 
@@ -90,7 +94,7 @@ def find_silence(events: Integers, units: Integers, span: int, variation: int | 
     flag_kinds = [counts(of_kind, None) for of_kind in events]
     last = np.array([kind.last_active(end) for kind in kinds])
 
-    # Units show what to expect, since one may have any number of events.
+    # Base the expectation on units, because a single unit may have any number of events.
     usual_units = np.array([counts(of_kind, variation).usual(at) for of_kind, at in zip(units, last, strict=True)])
     is_silent = has_stopped(usual_units)
     is_unassigned = np.zeros_like(is_silent)
@@ -109,15 +113,19 @@ def find_silence(events: Integers, units: Integers, span: int, variation: int | 
     )
 
 
-def _is_unassigned(own: _Counts, flag: _Counts, last: Integers, end: Integers) -> Booleans:
+def _is_unassigned(variation: _Counts, flag: _Counts, last: Integers, end: Integers) -> Booleans:
     """Return whether a variation lacks exposures after the step `last`, while the flag has about as many as before."""
     # Only the middle of a span counts: exposures still come after the last outcome, and may be back at its end.
-    steps = math.ceil(own.span * 3 / 5)
-    until = np.minimum(last + own.span * 4 // 5, end)
-    own_expected = own.usual(last) * steps / own.span
-    expected = flag.usual(last) * steps / own.span
+    steps = math.ceil(variation.span * 3 / 5)
+    until = np.minimum(last + variation.span * 4 // 5, end)
+    variation_expected = variation.usual(last) * steps / variation.span
+    expected = flag.usual(last) * steps / variation.span
 
     lost = expected - flag.total(until, steps)
-    needed = [_LOST_OF_VARIATION * own_expected, _LOST_OF_FLAG * expected, _LOST_DEVIATIONS * np.sqrt(expected)]
-    is_flag_intact: Booleans = lost < np.max(needed, axis=0)
-    return is_flag_intact & (own.total(until, steps) <= RESUMED * own_expected)
+    loss_thresholds = [
+        _LOST_OF_VARIATION * variation_expected,
+        _LOST_OF_FLAG * expected,
+        _LOST_DEVIATIONS * np.sqrt(expected),
+    ]
+    is_flag_intact: Booleans = lost < np.max(loss_thresholds, axis=0)
+    return is_flag_intact & (variation.total(until, steps) <= RESUMED * variation_expected)

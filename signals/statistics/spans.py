@@ -1,6 +1,6 @@
 """The share or the mean of a metric in the spans of time that end with each window, and how unlikely it is. Pure.
 
-Arrays are by span, variation and window. *Surprise* is -log10 of a p-value.
+Arrays are indexed by span, variation and window. *Surprise* is -log10 of a p-value: 6 means one in a million.
 """
 
 import math
@@ -11,19 +11,22 @@ import numpy as np
 
 from unit_metrics.unit_values.observations import Floats
 
-_MOST_CALLS: Final = 20
-"""A unit weighs at most as much as so many calls, so that one script neither hides harm nor fakes it."""
+_MAX_UNIT_WEIGHT: Final = 20
+"""A unit weighs at most this many calls, so that a single script can neither hide harm nor fake it."""
 
 _FEW_UNITS: Final = 5
-"""So few units count as one trial each, however alike their shares are."""
+"""Up to this many units count as one trial each, however similar their shares are."""
 
-_OUTLIER: Final = 10
-"""Values above so many times the threshold are outliers."""
+_OUTLIER_FACTOR: Final = 10
+"""A value above this multiple of the threshold is an outlier."""
 
-_UNSEEN: Final = 100.0
-"""A value of so many means may exist that no unit had yet. Without it, a mean is too low until the first one comes."""
+_UNSEEN_OUTLIER_FACTOR: Final = 100.0
+"""The variance allows for one unobserved value of this many times the mean.
 
-_MOST_RATIO: Final = 3.0
+The sample mean of a heavy-tailed metric is too low until the first such value arrives.
+"""
+
+_MAX_RATIO: Final = 3.0
 """A mean counts as at most this many times its threshold, so that a single extreme value never decides."""
 
 _ROUNDING: Final = 1e-6
@@ -38,23 +41,26 @@ class Shares:
     """0 without units."""
     trials: Floats
     hits: Floats
-    """What the binomial test counts."""
+    """The effective trials and hits of the binomial test."""
 
     @staticmethod
     def terms(affected: Floats, size: Floats) -> list[Floats]:
         """Return what each unit adds to the sums, given its size and how much of it is affected."""
-        weight = np.minimum(size, _MOST_CALLS)
+        weight = np.minimum(size, _MAX_UNIT_WEIGHT)
         hits = affected / np.maximum(size, 1) * weight
         return [np.sign(size), size, affected, weight, hits, weight**2, hits * weight, hits**2]
 
     @classmethod
     def of_sums(cls, sums: Floats) -> Self:
-        """Use the effective sample size as the number of trials, since the calls of a unit are correlated."""
+        """Use the effective sample size as the number of trials, because the calls of a unit are correlated.
+
+        For example, 100 units with 10 calls each are only 100 trials if each unit's calls all fail or all succeed.
+        """
         units, size, affected, weight, hits, weight_squares, products, hit_squares = sums
         share = np.clip(hits / np.maximum(weight, 1), 0, 1)
         residuals = np.maximum(hit_squares - 2 * share * products + share**2 * weight_squares, 0)
-        greatest = share * (1 - share) * weight_squares  # if each unit is affected wholly or not at all
-        correlation = np.divide(residuals, greatest, out=np.ones_like(share), where=greatest > _ROUNDING)
+        max_residuals = share * (1 - share) * weight_squares  # if each unit is affected wholly or not at all
+        correlation = np.divide(residuals, max_residuals, out=np.ones_like(share), where=max_residuals > _ROUNDING)
         correlation = np.minimum(correlation + _FEW_UNITS / np.maximum(units, 1), 1)
 
         trials = weight**2 / np.maximum(weight_squares, 1) / correlation
@@ -65,23 +71,25 @@ class Shares:
     def estimate(self) -> Floats:
         return self.observed
 
-    def surprise(self, true: float, *, is_above: bool) -> Floats:
-        """Return the surprise of shares that are so far above a true one, or below it."""
+    def surprise(self, null_value: float, *, is_above: bool) -> Floats:
+        """Return the surprise of shares this far above, or below, a true share of `null_value`."""
         if is_above:
-            return binomial_surprise(self.trials, self.hits, true)
-        return binomial_surprise(self.trials, self.trials - self.hits, 1 - true)
+            return binomial_surprise(self.trials, self.hits, null_value)
+        return binomial_surprise(self.trials, self.trials - self.hits, 1 - null_value)
 
     def drop(self) -> Floats:
         """Return the surprise of so low a share, given that of the next longer span, by Chernoff's bound."""
         shares = np.clip(self.hits / np.maximum(self.trials, 1), 1e-9, 1 - 1e-9)
-        short, long = shares[:-1], shares[1:]
+        short = shares[:-1]
+        long = shares[1:]
         drop = np.zeros_like(shares)
         drop[:-1] = np.where(short < long, self.trials[:-1] * _divergence(short, long) / math.log(10), 0)
         return drop
 
     def difference(self, variation: int, other: int) -> tuple[Floats, Floats]:
         """Return the difference between two variations and its variance, by span and window."""
-        hits, trials = self.hits[:, [variation, other]], np.maximum(self.trials[:, [variation, other]], 1)
+        hits = self.hits[:, [variation, other]]
+        trials = np.maximum(self.trials[:, [variation, other]], 1)
         shares = hits / trials
         pooled = hits.sum(axis=1) / trials.sum(axis=1)
         return shares[:, 0] - shares[:, 1], pooled * (1 - pooled) * (1 / trials).sum(axis=1)
@@ -99,10 +107,11 @@ class Means:
 
     @staticmethod
     def terms(total: Floats, size: Floats, threshold: float) -> list[Floats]:
-        weight = np.minimum(size, _MOST_CALLS)
+        weight = np.minimum(size, _MAX_UNIT_WEIGHT)
         value = total / np.maximum(size, 1)
-        is_outlier = (np.abs(value) > _OUTLIER * abs(threshold)) & (threshold != 0)
-        usual, outlying = value * weight * ~is_outlier, value * weight * is_outlier
+        is_outlier = (np.abs(value) > _OUTLIER_FACTOR * abs(threshold)) & (threshold != 0)
+        usual = value * weight * ~is_outlier
+        outlying = value * weight * is_outlier
         return [np.sign(size), size, total, weight, usual, usual**2, outlying, outlying**2]
 
     @classmethod
@@ -118,21 +127,22 @@ class Means:
         scaling = np.clip(outlying[-1] / np.where(usual[-1] == 0, np.inf, usual[-1]), 0, 1)
         estimate = usual_mean + outlying_mean + scaling * (usual_mean - usual_mean[-1])
 
-        unseen = _UNSEEN * (usual_mean[-1] + outlying_mean)
+        unseen = _UNSEEN_OUTLIER_FACTOR * (usual_mean[-1] + outlying_mean)
         outlying_variance = (outlying_squares[-1] + unseen**2) / count[-1] ** 2
         usual_variance = (1 + scaling) ** 2 * usual_squares / count**2
         return cls(units, np.sign(units) * total / np.maximum(size, 1), estimate, usual_variance + outlying_variance)
 
-    def surprise(self, true: float, *, is_above: bool) -> Floats:
+    def surprise(self, null_value: float, *, is_above: bool) -> Floats:
         """Use the tail of a gamma distribution for positive means, and else that of a normal distribution."""
-        mean, variance = self.estimate, np.maximum(self.variance, 1e-300)
+        mean = self.estimate
+        variance = np.maximum(self.variance, 1e-300)
         with np.errstate(over="ignore"):
-            exponent = (mean - true) ** 2 / variance / 2
-        if true > 0:
-            ratio = np.clip(mean / true, 1 / _MOST_RATIO, _MOST_RATIO)
+            exponent = (mean - null_value) ** 2 / variance / 2
+        if null_value > 0:
+            ratio = np.clip(mean / null_value, 1 / _MAX_RATIO, _MAX_RATIO)
             exponent = np.where(mean > 0, mean**2 / variance * (ratio - 1 - np.log(ratio)), exponent)
 
-        is_beyond = mean > true if is_above else mean < true
+        is_beyond = mean > null_value if is_above else mean < null_value
         return np.where(is_beyond & (self.units > 0), exponent / math.log(10), 0.0)
 
     def drop(self) -> Floats:
@@ -144,9 +154,9 @@ class Means:
 
 
 def binomial_surprise(trials: Floats, hits: Floats, share: float) -> Floats:
-    """Return the surprise of so many hits or more; 0 where there are no more than expected.
+    """Return the surprise of a one-sided binomial test; 0 where there are no more hits than expected.
 
-    It is a little too low: Stirling's bound stands for the first term of the tail, and a geometric series for the rest.
+    It is slightly conservative: Stirling's formula bounds the first term of the tail, and a geometric series the rest.
     """
     is_more = hits > share * trials
     trials = trials[is_more]
@@ -161,8 +171,8 @@ def binomial_surprise(trials: Floats, hits: Floats, share: float) -> Floats:
     return surprise
 
 
-def _divergence(observed: Floats, true: Floats | float) -> Floats:
+def _divergence(observed: Floats, null_value: Floats | float) -> Floats:
     """Return the Kullback-Leibler divergence of a share above 0."""
-    of_misses = np.where(observed < 1, (1 - observed) * np.log((1 - observed) / (1 - true)), 0)
-    divergence: Floats = observed * np.log(observed / true) + of_misses
+    of_misses = np.where(observed < 1, (1 - observed) * np.log((1 - observed) / (1 - null_value)), 0)
+    divergence: Floats = observed * np.log(observed / null_value) + of_misses
     return divergence

@@ -1,6 +1,7 @@
-"""Compares a variation that breaks a threshold with the one that a rollback would serve. Pure.
+"""Compares a variation that breaks a threshold with the *target*, the variation that a rollback would serve. Pure.
 
-If a provider fails for both, a rollback helps nobody and ends the test.
+If a provider fails for both, a rollback helps nobody and ends the test. So a target that also breaks the threshold must
+be better in a two-sample z-test. With 200 units each, 10% failures against 30% is better (z = 5), but 25% is not.
 """
 
 from dataclasses import dataclass
@@ -14,11 +15,11 @@ from signals.statistics.threshold_test import ThresholdTest
 from sinks.formats.arrays import Booleans
 from unit_metrics.unit_values.observations import Floats
 
-_CLEARLY: Final = 3.5
+_HEALTHIER_Z: Final = 3.5
 """The z-score from which a target is healthier although it breaks the threshold too."""
 
-_CLEARLY_IN_ANY_WINDOW: Final = 4.5
-"""The same while a signal is open, since that is tested again and again."""
+_REPEATED_HEALTHIER_Z: Final = 4.5
+"""The z-score that applies while a signal is open. It is higher because the test is repeated in every window."""
 
 
 def target_of(contract: Contract) -> str | None:
@@ -26,7 +27,8 @@ def target_of(contract: Contract) -> str | None:
 
     That is the target; or control, if it runs the same model and the target has no share of its own.
     """
-    rollback, control = contract.flag.rollback, contract.control
+    rollback = contract.flag.rollback
+    control = contract.control
     if rollback is None or control is None:
         return rollback.default_variation if rollback else control
     target = rollback.default_variation
@@ -37,7 +39,7 @@ def target_of(contract: Contract) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A variation beside the target, given by their numbers."""
+    """Compares one variation with the rollback target. Both are given by their numbers."""
 
     test: ThresholdTest
     variation: int
@@ -48,17 +50,17 @@ class Target:
         span = self.test.clearest_span[self.variation, window]
         units = self.test.spans.units[span, self.target, window]
         rate = self.test.spans.observed[span, self.target, window]
-        is_healthier = not self.test.is_beyond(rate) or self._lead()[span, window] >= _CLEARLY
+        is_healthier = not self.test.is_beyond(rate) or self._advantage_z()[span, window] >= _HEALTHIER_Z
         return {"target_units": units, "target": rate, TARGET_IS_HEALTHIER: float(is_healthier)} if units else {}
 
     def has_recovered_alone(self, signal: Signal) -> Booleans:
         """Return in which windows the target has become healthier since a signal that it shared."""
-        is_healthier = self.test.is_after(signal) & self.test.is_tested & (self._lead() >= _CLEARLY_IN_ANY_WINDOW)
+        is_healthier = self.test.is_after(signal) & self.test.is_tested & (self._advantage_z() >= _REPEATED_HEALTHIER_Z)
         return np.logical_and(is_healthier.any(axis=0), not signal.rollback_helps)
 
-    def _lead(self) -> Floats:
+    def _advantage_z(self) -> Floats:
         """Return the z-score by which the target is better, by span and window."""
         difference, variance = self.test.spans.difference(self.variation, self.target)
-        lead = difference / np.sqrt(np.maximum(variance, 1e-300))
+        z_score = difference / np.sqrt(np.maximum(variance, 1e-300))
         both_have_units = self.test.spans.units[:, [self.variation, self.target]].all(axis=1)
-        return np.where(both_have_units, lead if self.test.is_upper else -lead, 0)
+        return np.where(both_have_units, z_score if self.test.is_upper else -z_score, 0)

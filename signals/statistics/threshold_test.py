@@ -1,7 +1,8 @@
 """Tests a share or a mean against a threshold. Pure.
 
-Each window is tested together with shorter and longer spans that end with it. The last third shows sudden harm in half
-the time. The longer ones find harm at night, when there are few units, and rates that drift slowly.
+Each window is tested together with shorter and longer spans that end with it, as in a scan statistic. A window of 15
+minutes has spans of 5, 15, 60 and 240 minutes. The shortest span finds sudden harm in half the time. The longer spans
+find harm at night, when there are few units, and rates that drift slowly.
 """
 
 from dataclasses import dataclass
@@ -19,14 +20,17 @@ from unit_metrics.population.silences import has_stopped
 from unit_metrics.unit_values.observations import Floats
 
 LONGEST_SPAN: Final = 6 * HOUR
-"""The window of a rule itself may be longer."""
+"""The limit of the added spans. A rule's own window may be longer."""
 
 WINDOW_SPAN: Final = 1
-"""The place of a rule's own window among its spans."""
+"""The index of a rule's own window among its spans."""
 
-_SURPRISE: Final = 6.0
+_MIN_SURPRISE: Final = 6.0
 _SHORT_SPAN: Final = 15 * MINUTE
-"""A short span needs a p-value of one in a million. Longer ones need less, since fewer of them are independent."""
+"""Spans up to this length need a p-value of one in a million.
+
+Longer spans amount to fewer independent tests, so their limit grows in proportion: four in a million for an hour.
+"""
 
 _HYSTERESIS: Final = 2.0
 """How much more surprise a recovery needs, so that a signal does not end and begin again while its harm lasts."""
@@ -112,24 +116,25 @@ class ThresholdTest:
         harm = worst(numbers[name] for name in ("share", "mean", "lately") if name in numbers)
         surprise = np.maximum(self.spans.surprise(harm, is_above=not self.is_upper), self.spans.drop())
 
-        is_better = (surprise >= self._needed + _HYSTERESIS) & ~self.is_beyond(self.spans.estimate)
-        counts = self.is_tested & self.is_after(signal) & (self.lengths >= shortest)[:, np.newaxis]
-        return np.asarray((is_better[:, variation] & counts).any(axis=0))
+        is_better = (surprise >= self._required_surprise + _HYSTERESIS) & ~self.is_beyond(self.spans.estimate)
+        is_eligible = self.is_tested & self.is_after(signal) & (self.lengths >= shortest)[:, np.newaxis]
+        return np.asarray((is_better[:, variation] & is_eligible).any(axis=0))
 
     def is_unused(self, variation: int) -> Booleans:
         """Return in which windows a span lacks the units that the next longer one predicts, or an hour has none."""
-        units, lengths = self.spans.units[:, variation], self.lengths[:, np.newaxis]
+        units = self.spans.units[:, variation]
+        lengths = self.lengths[:, np.newaxis]
         expected = np.diff(units, axis=0) * lengths[:-1] / np.diff(lengths, axis=0)
         is_empty = (units[-1] == 0) & (lengths[-1] >= HOUR)
         is_unused = np.vstack([has_stopped(expected, units[:-1]), is_empty])
         return np.asarray((is_unused & self.is_tested).any(axis=0))
 
     @property
-    def _needed(self) -> Floats:
+    def _required_surprise(self) -> Floats:
         """The surprise from which each span is significant."""
-        return _SURPRISE - np.log10(np.maximum(self.lengths / _SHORT_SPAN, 1))[:, np.newaxis, np.newaxis]
+        return _MIN_SURPRISE - np.log10(np.maximum(self.lengths / _SHORT_SPAN, 1))[:, np.newaxis, np.newaxis]
 
     @cached_property
     def _significance(self) -> Floats:
         surprise = self.spans.surprise(self.threshold, is_above=self.is_upper)
-        return np.where(self.is_tested[:, np.newaxis], surprise / self._needed, 0)
+        return np.where(self.is_tested[:, np.newaxis], surprise / self._required_surprise, 0)

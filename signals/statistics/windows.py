@@ -15,17 +15,18 @@ STEP: Final = 20_000_000
 """µs between the ends of two windows."""
 
 SLOW_STEP: Final = 15 * STEP
-"""µs between two tests of what changes slowly."""
+"""µs between two tests of slowly changing values, such as means."""
 
 
-def count_by_window(seen: Observations, until: Integers, variations: int, windows: Integers) -> Floats:
-    """Return how many events count in each variation and window: from their time until another, which is included."""
-    begin, end = (np.searchsorted(windows, time, "right") for time in (seen.time, until))
-    return sum_by_window(Stays(seen, begin, end), None, variations, len(windows))
+def count_by_window(observations: Observations, until: Integers, variations: int, windows: Integers) -> Floats:
+    """Count events by variation and window. An event counts in the windows that end in `(its time, until]`."""
+    begin, end = (np.searchsorted(windows, time, "right") for time in (observations.time, until))
+    return sum_by_window(Stays(observations, begin, end), None, variations, len(windows))
 
 
-def sum_by_window(stays: Stays, weights: Floats | None, variations: int, windows: int) -> Floats:
+def sum_by_window(ranges: Stays, weights: Floats | None, variations: int, windows: int) -> Floats:
     """Return the sum of the units' weights, or their number, by variation and window."""
-    place, size = stays.firsts.variation * (windows + 1), variations * (windows + 1)
-    change = np.bincount(place + stays.begin, weights, size) - np.bincount(place + stays.end, weights, size)
+    row_start = ranges.firsts.variation * (windows + 1)
+    size = variations * (windows + 1)
+    change = np.bincount(row_start + ranges.begin, weights, size) - np.bincount(row_start + ranges.end, weights, size)
     return np.cumsum(change.reshape(variations, windows + 1), axis=1)[:, :windows].astype(float)
