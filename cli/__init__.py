@@ -1,1 +1,1 @@
-"""The command line: each command of `evidence` is a module or folder here."""
+"""The command line: parses options and prints results. Start at `main.py`, which lists each command's module."""

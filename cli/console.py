@@ -32,18 +32,18 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
 
-def _json(chosen: bool) -> bool:  # noqa: FBT001 - typer calls it
-    if chosen:
+def _on_json_option(is_set: bool) -> bool:  # noqa: FBT001 - typer calls it
+    if is_set:
         print_data_exactly("ascii")
-    return chosen
+    return is_set
 
 
-JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.", callback=_json)]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON instead of text.", callback=_on_json_option)]
 
-_SIMILAR: Final = str.maketrans("…–−→─━┄│├└▁▂▃▄▅▆▇█▲○●✓✗", "~-->-=-||`.:-=+*#@^ooyx")
-"""ASCII characters for those that commands print; each is a single one, so that tables stay aligned."""
+_ASCII_SUBSTITUTES: Final = str.maketrans("…–−→─━┄│├└▁▂▃▄▅▆▇█▲○●✓✗", "~-->-=-||`.:-=+*#@^ooyx")
+"""An ASCII substitute for each special character that commands print. One for one, so that tables stay aligned."""
 
-_WIDEST: Final = 10_000  # characters of a line that goes to a file or a pipe
+_MAX_LINE_WIDTH: Final = 10_000  # characters of a line that goes to a file or a pipe
 
 
 class Exit(IntEnum):
@@ -84,7 +84,7 @@ def print_table(table: "RenderableType") -> None:
     if sys.stdout.isatty():
         Console(highlight=False).print(table)
         return
-    console = Console(width=_WIDEST, highlight=False)
+    console = Console(width=_MAX_LINE_WIDTH, highlight=False)
     with console.capture() as captured:
         console.print(table)
     say("\n".join(line.rstrip() for line in captured.get().splitlines()))
@@ -111,46 +111,49 @@ def errors() -> Iterator[None]:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes it once more at exit
         sys.exit(Exit.FINE)  # the reader has seen enough, as in `evidence query … | head`
     except Exception as error:
-        if full := lack_of_space(error):
-            _fail(full, Exit.UNREACHABLE)
+        if space_error := lack_of_space(error):
+            _fail(space_error, Exit.UNREACHABLE)
         raise
 
 
 @contextmanager
-def shown_progress(what: str) -> Iterator[Callable[[int, int], None]]:
-    """Yield a function that shows how much is done of how much; it shows nothing unless stderr is a terminal."""
+def shown_progress(label: str) -> Iterator[Callable[[int, int], None]]:
+    """Yield a function that takes the completed and total counts. Shows a bar only if stderr is a terminal."""
     if not sys.stderr.isatty():
         yield lambda _done, _all: None
         return
     from rich.console import Console  # noqa: PLC0415 - takes 40 ms of the 230 that a command needs to start
     from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn  # noqa: PLC0415
 
-    columns = (TextColumn("{task.completed:,.0f} of {task.total:,.0f} " + what), BarColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=Console(stderr=True), transient=True) as shown:
-        task = shown.add_task("", total=0, visible=False)
-        yield lambda done, total: shown.update(task, completed=done, total=total, visible=total > 0)
+    columns = (TextColumn("{task.completed:,.0f} of {task.total:,.0f} " + label), BarColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+        task = progress.add_task("", total=0, visible=False)
+        yield lambda done, total: progress.update(task, completed=done, total=total, visible=total > 0)
 
 
 def print_any_character() -> None:
-    """Print similar characters, or escapes, for those that stdout or stderr cannot encode, instead of failing.
+    """Make stdout and stderr substitute or escape the characters that they cannot encode, instead of failing.
 
     Windows code pages, for example, lack the characters of tables and charts, and the locale C has only ASCII.
     """
-    codecs.register_error("escaped", _replacing({}))
-    codecs.register_error("similar", _replacing(_SIMILAR))
+    codecs.register_error("escaped", _encoding_error_handler({}))
+    codecs.register_error("similar", _encoding_error_handler(_ASCII_SUBSTITUTES))
     for stream in sys.stdout, sys.stderr:
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(errors="similar")
 
 
 def print_data_exactly(encoding: str | None = None) -> None:
-    """Escape what stdout cannot encode as JSON does, so that no value changes; use another encoding than its own."""
+    """Make stdout write JSON escapes instead of substitutes, so that no value changes.
+
+    Optionally changes its encoding. Does nothing if stdout already uses a UTF encoding.
+    """
     if isinstance(sys.stdout, TextIOWrapper) and not sys.stdout.encoding.lower().startswith("utf"):
         sys.stdout.reconfigure(encoding=encoding, errors="escaped")
 
 
 def typed(argument: str) -> str:
-    """Return the text of an argument: where the locale could not decode it, as UTF-8. It is no path any more."""
+    """Decode a command-line argument as UTF-8 if the locale could not decode it. Do not use the result as a path."""
     try:
         argument.encode()
     except UnicodeEncodeError:
@@ -158,17 +161,17 @@ def typed(argument: str) -> str:
     return argument
 
 
-def _replacing(similar: Mapping[int, int]) -> Callable[[UnicodeError], tuple[str, int]]:
-    """Return a handler of errors for `codecs.register_error`, which escapes characters without a similar one."""
+def _encoding_error_handler(substitutes: Mapping[int, int]) -> Callable[[UnicodeError], tuple[str, int]]:
+    """Return a handler for `codecs.register_error` that substitutes characters, or else escapes them."""
 
-    def replaced(error: UnicodeError) -> tuple[str, int]:
+    def handle(error: UnicodeError) -> tuple[str, int]:
         if not isinstance(error, UnicodeEncodeError):
             raise error
-        return json.dumps(error.object[error.start : error.end].translate(similar))[1:-1], error.end
+        return json.dumps(error.object[error.start : error.end].translate(substitutes))[1:-1], error.end
 
-    return replaced
+    return handle
 
 
-def _fail(why: EvidenceError | str, code: Exit) -> None:
-    print(f"evidence: {safe(str(why))}", file=sys.stderr)  # noqa: T201 - DuckDB's errors quote values of records
+def _fail(error: EvidenceError | str, code: Exit) -> None:
+    print(f"evidence: {safe(str(error))}", file=sys.stderr)  # noqa: T201 - DuckDB's errors quote values of records
     sys.exit(code)

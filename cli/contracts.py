@@ -30,8 +30,12 @@ contracts_app = typer.Typer(
 
 AsOf = Annotated[str | None, typer.Option("--as-of", metavar="DATE", help="Check as of this date; default: today.")]
 
-_NAMES: Final[Mapping[ChangeEffect, str]] = {"breaking": "breaking", "epoch": "new epoch", "additive": "additive"}
-_MEANINGS: Final[Mapping[ChangeEffect, str]] = {
+_EFFECT_NAMES: Final[Mapping[ChangeEffect, str]] = {
+    "breaking": "breaking",
+    "epoch": "new epoch",
+    "additive": "additive",
+}
+_EFFECT_MEANINGS: Final[Mapping[ChangeEffect, str]] = {
     "breaking": ": events of services are refused, or names that queries use are gone",
     "epoch": ": do not pool facts from before and after the change",
 }
@@ -67,7 +71,7 @@ def check(
 ) -> None:
     """Check flag files and source files. Exits 1 for errors; docs/flag-files.md explains each rule."""
     files, sources = _files_at(paths) if paths else _configured_files(load())
-    findings, contracts = check_files(files, _day(as_of))
+    findings, contracts = check_files(files, _parse_date(as_of))
     if sources:
         findings += source_findings(sources, load())
     if any(part.table for contract in contracts for metric in contract.all_metrics for part in metric.parts):
@@ -79,10 +83,14 @@ def check(
             findings += missing_source_topics(load(), sources)
         except KafkaError as error:
             unavailable = error
-    say(json.dumps([asdict(each) for each in findings]) if as_json else _findings(findings, len(files) + len(sources)))
+    say(
+        json.dumps([asdict(finding) for finding in findings])
+        if as_json
+        else _format_findings(findings, len(files) + len(sources))
+    )
     if unavailable is not None:
         raise unavailable
-    if any(strict or each.severity == "error" for each in findings):
+    if any(strict or finding.severity == "error" for finding in findings):
         raise typer.Exit(Exit.WRONG)
 
 
@@ -97,10 +105,10 @@ def diff(
     as_json: JsonOption = False,
 ) -> None:
     """Show what changed, and whether it breaks something, begins a new epoch of facts, or has no effect."""
-    end_of_day = ((_day(as_of) - _EPOCH).days + 1) * DAY - 1
-    found = changes(contracts_at(old, may_be_empty=True), contracts_at(new, may_be_empty=True), end_of_day)
-    say(json.dumps([asdict(each) for each in found]) if as_json else _changes(found))
-    if fail_on is not None and any(EFFECTS.index(each.effect) >= EFFECTS.index(fail_on) for each in found):
+    end_of_day = ((_parse_date(as_of) - _EPOCH).days + 1) * DAY - 1
+    differences = changes(contracts_at(old, may_be_empty=True), contracts_at(new, may_be_empty=True), end_of_day)
+    say(json.dumps([asdict(change) for change in differences]) if as_json else _format_changes(differences))
+    if fail_on is not None and any(EFFECTS.index(change.effect) >= EFFECTS.index(fail_on) for change in differences):
         raise typer.Exit(Exit.WRONG)
 
 
@@ -130,16 +138,19 @@ def schema(
     say(json.dumps(document, indent=2, ensure_ascii=False))
 
 
-def _changes(found: Sequence[Change]) -> str:
+def _format_changes(differences: Sequence[Change]) -> str:
     """Return a line for each change, safe for a terminal, and a count for each effect with its meaning."""
-    lines = [safe(f"{each.file}:{each.line}: {_NAMES[each.effect]}: {each.field}: {each.what}") for each in found]
-    for effect, name in _NAMES.items():
-        if count := sum(each.effect == effect for each in found):
-            lines.append(f"{count} {name}{_MEANINGS.get(effect, '')}")
+    lines = [
+        safe(f"{change.file}:{change.line}: {_EFFECT_NAMES[change.effect]}: {change.field}: {change.what}")
+        for change in differences
+    ]
+    for effect, name in _EFFECT_NAMES.items():
+        if count := sum(change.effect == effect for change in differences):
+            lines.append(f"{count} {name}{_EFFECT_MEANINGS.get(effect, '')}")
     return "\n".join(lines or ["no changes"])
 
 
-def _day(text: str | None) -> date:
+def _parse_date(text: str | None) -> date:
     if text is None:
         return datetime.now(UTC).date()
     try:
@@ -156,7 +167,7 @@ def _files_at(paths: Sequence[Path]) -> tuple[Texts, Texts]:
 
 
 def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
-    """Return the flag files and the source files of the settings. Either may be written first."""
+    """Return the configured flag files and source files. One of the two kinds may not exist yet."""
     sources = texts_at([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
     if sources and not settings.flags.exists():
         return {}, sources
@@ -164,7 +175,7 @@ def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
 
 
 def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]:
-    yield from map(_invalid, check_sources(sources, settings.topics)[1])
+    yield from map(_finding_from_error, check_sources(sources, settings.topics)[1])
     for file, text in sources.items():
         for line in secret_lines(text) if isinstance(text, str) else ():
             yield _finding("secret", file, line, "", _SECRET)
@@ -183,24 +194,24 @@ def missing_source_topics(settings: Settings, sources: Texts) -> Iterator[RuleFi
 def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[list[RuleFinding], list[Contract]]:
     """Return the findings in flag files, by file and line, and their contracts as far as they are valid.
 
-    `files` are texts by name, or why a file cannot be read.
+    `files` maps each file name to its text, or to the error from reading it.
     """
     findings: list[RuleFinding] = []
     contracts: list[Contract] = []
     for file, text in files.items():
         if isinstance(text, ContractError):
-            findings.append(_invalid(text))
+            findings.append(_finding_from_error(text))
             continue
         findings += [_finding("secret", file, line, "", _SECRET) for line in secret_lines(text)]
         try:
-            contract, found = _check(text, file, today)
-            findings += found
+            contract, file_findings = _check_file(text, file, today)
+            findings += file_findings
             if contract is not None:
                 ContractBook([*contracts, contract])  # each flag and experiment has one file
                 contracts.append(contract)
         except ContractError as error:
-            findings.append(_invalid(error))
-    return sorted(findings, key=lambda each: (each.file, each.line, each.severity, each.rule)), contracts
+            findings.append(_finding_from_error(error))
+    return sorted(findings, key=lambda finding: (finding.file, finding.line, finding.severity, finding.rule)), contracts
 
 
 def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFinding]:
@@ -228,32 +239,32 @@ def topic_findings(settings: Settings, contracts: Iterable[Contract]) -> Iterato
             yield RuleFinding("topics", problem.severity, problem.topic, 0, "", f"{problem.message}; {problem.remedy}")
 
 
-def _findings(findings: Sequence[RuleFinding], files: int) -> str:
+def _format_findings(findings: Sequence[RuleFinding], files: int) -> str:
     """Return a line for each finding, safe for a terminal, and a summary."""
     lines = []
-    for each in findings:
-        place = f"{each.file}:{each.line}" if each.line else each.file
-        field = f"{each.field}: " if each.field else ""
-        lines.append(safe(f"{place}: {each.severity}[{each.rule}]: {field}{each.message}"))
-    errors = sum(each.severity == "error" for each in findings)
+    for finding in findings:
+        location = f"{finding.file}:{finding.line}" if finding.line else finding.file
+        field = f"{finding.field}: " if finding.field else ""
+        lines.append(safe(f"{location}: {finding.severity}[{finding.rule}]: {field}{finding.message}"))
+    errors = sum(finding.severity == "error" for finding in findings)
     counts = (files, "file"), (errors, "error"), (len(findings) - errors, "warning")
     return "\n".join([*lines, ", ".join(f"{count} {name}{'' if count == 1 else 's'}" for count, name in counts)])
 
 
-def _check(text: str, file: str, today: date) -> tuple[Contract | None, list[RuleFinding]]:
-    """Check one file. Fields that are invalid are left out, and so is what the rules say about them."""
-    read = read_flag_file(text, file)
-    findings = [_invalid(error) for error in read.all_errors]
-    if read.document is None:
+def _check_file(text: str, file: str, today: date) -> tuple[Contract | None, list[RuleFinding]]:
+    """Check one file. An invalid field is reported once, and the other rules skip it."""
+    parsed = read_flag_file(text, file)
+    findings = [_finding_from_error(error) for error in parsed.all_errors]
+    if parsed.document is None:
         return None, findings
-    contract = contract_of(read.document, text, file)
+    contract = contract_of(parsed.document, text, file)
     for rule, path, message in breaches(contract, today):
-        if not read.is_affected(path):
-            findings.append(_finding(rule, file, read.yaml.line(path), ".".join(map(str, path)), message))
+        if not parsed.is_affected(path):
+            findings.append(_finding(rule, file, parsed.yaml.line(path), ".".join(map(str, path)), message))
     return contract, findings
 
 
-def _invalid(error: ContractError) -> RuleFinding:
+def _finding_from_error(error: ContractError) -> RuleFinding:
     return _finding("invalid", error.file, error.line, error.field, error.problem)
 
 

@@ -40,15 +40,21 @@ def traffic(
     contracts = flag_files(settings.flags).usable()
     for contract in contracts:
         if contract.states and contract.state_at(Clock().now()) != "ab":
-            why = "its A/B test does not run today, so no readout counts this traffic"
-            typer.echo(f"{contract.file}: {why}; change the dates of its states", err=True)
+            problem = "its A/B test does not run today, so no readout counts this traffic"
+            typer.echo(f"{contract.file}: {problem}; change the dates of its states", err=True)
     sent = run_traffic(
-        settings, contracts, rate=rate, since_us=_span(since), seconds=seconds, harm=harm, after_us=_span(after)
+        settings,
+        contracts,
+        rate=rate,
+        since_us=_parse_duration_option(since),
+        seconds=seconds,
+        harm=harm,
+        after_us=_parse_duration_option(after),
     )
     say(f"{sent:,} events published")
 
 
-def _span(text: str) -> int:
+def _parse_duration_option(text: str) -> int:
     try:
         return parse_duration(text)
     except ValueError as error:

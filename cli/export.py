@@ -40,7 +40,7 @@ def results(
     """Write the units, metrics and calls of each flag as Parquet files, with the figures of its readout."""
     from operations.results.export import Destination  # noqa: PLC0415 - loads DuckDB
 
-    pause_s = None if every is None else _seconds(every)
+    pause_s = None if every is None else _parse_interval(every)
     lake = load().lake
     destination = Destination(to, lake)
     if pause_s is None:
@@ -58,14 +58,14 @@ def results(
             _warn(f"{error}; the next export is in {every}")
 
 
-def _export_flags(lake: str, chosen: Sequence[str], destination: "Destination", *, as_json: bool) -> bool:
-    """Export flags, and print a line for each. Return whether all were exported: one that fails stops no other."""
+def _export_flags(lake: str, requested: Sequence[str], destination: "Destination", *, as_json: bool) -> bool:
+    """Export flags and print a line per flag, continuing after a failure. Return whether all flags were exported."""
     from operations.results.export import export_flag  # noqa: PLC0415
     from operations.results.tables import flag_keys  # noqa: PLC0415
 
     storage = open_storage(lake)
     known = flag_keys(storage)
-    if unknown := [key for key in chosen if key not in known]:
+    if unknown := [key for key in requested if key not in known]:
         raise UnknownFlag(f"the lake has no flag {unknown[0]}; it has: {', '.join(known) or 'none'}")
     if not known:
         _warn("the lake has no flags yet; see: evidence status")
@@ -76,7 +76,7 @@ def _export_flags(lake: str, chosen: Sequence[str], destination: "Destination", 
         _warn(f"`evidence forget` will not list this export: {error}")
 
     is_complete = True
-    for key in dict.fromkeys(chosen or known):
+    for key in dict.fromkeys(requested or known):
         try:
             exported = export_flag(lake, key, destination, datetime.now(UTC))
         except StorageUnavailable:
@@ -91,7 +91,7 @@ def _export_flags(lake: str, chosen: Sequence[str], destination: "Destination", 
     return is_complete
 
 
-def _seconds(duration: str) -> float:
+def _parse_interval(duration: str) -> float:
     try:
         microseconds = parse_duration(duration)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""`evidence forget`: removes units from the lake, and names the places that it does not reach."""
+"""`evidence forget`: removes units from the lake, and lists the copies that it cannot remove."""
 
 import re
 import sys
@@ -26,23 +26,23 @@ from pipeline.runtime.kafka.topics import describe_topics
 from pipeline.runtime.settings import load
 from unit_metrics.files.ids import read_ids
 
-_MOST_SHOWN: Final = 20  # of a list; --json has all
+_MAX_SHOWN: Final = 20  # of a list; --json has all
 
 
 class Forgotten(msgspec.Struct, frozen=True, kw_only=True):
     """What the command did; the fields are those of its JSON."""
 
     units: int
-    """How many have rows."""
+    """The number of requested units that had rows."""
     dry_run: bool
     removed: Mapping[str, int]
     """The number of rows by fate: `facts`, and those of records."""
     renamed: Mapping[str, int]
     """The number of rows that stay under a random unit ID."""
     copies: Sequence[Copies]
-    """Where there may be more."""
+    """Places outside the lake that may have copies."""
     trouble: str
-    """Why the lake may get more rows of the units; mostly empty."""
+    """Why the lake may still receive rows of the units; usually empty."""
     replaced: Mapping[str, int]
     """How often a pseudonym has replaced an ID in other units' rows, by column."""
     not_found: Sequence[str]
@@ -77,8 +77,8 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     Exits 4 if an ID may still be in the lake; the output says where, and what to do.
     """
     settings = load()
-    listed = _read_list(file, column)
-    ids = {*map(typed, units or ()), *listed} - {""}
+    file_ids = _read_list(file, column)
+    ids = {*map(typed, units or ()), *file_ids} - {""}
     attributes = {*map(_parse_attribute, attribute or ())}
     if not (ids or attributes):
         raise SettingsError("nothing to forget: name a unit, --from or --attribute; see: evidence forget --help")
@@ -94,7 +94,9 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     )
     with shown_progress("partitions read") as progress:
         erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, progress))
-    if rows := [line for line in erased.not_found if line in listed and column is None and re.search("[,;\t|]", line)]:
+    if rows := [
+        line for line in erased.not_found if line in file_ids and column is None and re.search("[,;\t|]", line)
+    ]:
         erased.remaining.append(
             f"{file} has lines with several columns, such as {rows[0]}; give it a header and add --column NAME"
         )
@@ -118,7 +120,7 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
     if as_json:
         say(msgspec.json.encode(forgotten).decode())
     else:
-        _print(forgotten, requested=len(ids | {value for _, value in attributes}))
+        _print_report(forgotten, requested=len(ids | {value for _, value in attributes}))
     if erased.trouble or (erased.remaining and not dry_run):
         raise typer.Exit(Exit.PARTLY)
 
@@ -141,7 +143,7 @@ def _parse_attribute(text: str) -> tuple[str, str]:
     return name, value
 
 
-def _print(forgotten: Forgotten, requested: int) -> None:
+def _print_report(forgotten: Forgotten, requested: int) -> None:
     would = "would be " if forgotten.dry_run else ""
     problems = [*filter(None, [forgotten.trouble]), *forgotten.remaining]
     if forgotten.units:
@@ -188,7 +190,7 @@ def _rows_table(forgotten: Forgotten, would: str) -> Table:
 
 
 def _abridge(lines: Sequence[str]) -> list[str]:
-    shown = [safe(line) for line in lines[:_MOST_SHOWN]]
-    if len(lines) > _MOST_SHOWN:
-        shown.append(f"and {len(lines) - _MOST_SHOWN:,} more; --json lists all")
+    shown = [safe(line) for line in lines[:_MAX_SHOWN]]
+    if len(lines) > _MAX_SHOWN:
+        shown.append(f"and {len(lines) - _MAX_SHOWN:,} more; --json lists all")
     return shown

@@ -1,4 +1,4 @@
-"""Settings, commands and options that earlier versions had, as hidden commands and options.
+"""Deprecated settings, commands and options. They are still accepted, but hidden from the help.
 
 Programs that use them keep running. Each use prints one line on stderr that says what to use instead.
 """
@@ -32,17 +32,17 @@ class FormerOption:
     """Whether ignoring it would do something other than was asked."""
     takes_value: bool = True
     values: Mapping[str, str | None] = field(default_factory=dict)
-    """If only some values are accepted: each with the parameter that it switches on, if any."""
+    """The accepted values, if restricted. Each maps to the current parameter that it switches on, or None."""
 
 
-_STOPPED: Final = "refused records do not stop a partition; `evidence dlq ls` counts them"
-_CHOOSE: Final = "choose records with --at, --reason, --flag, --since and --until"
+_NO_BREAKER_ADVICE: Final = "refused records do not stop a partition; `evidence dlq ls` counts them"
+_FILTER_ADVICE: Final = "choose records with --at, --reason, --flag, --since and --until"
 
 SETTINGS: Final = dict.fromkeys(
-    ("EVIDENCE_BREAKER_SHARE", "EVIDENCE_BREAKER_MINIMUM", "EVIDENCE_BREAKER_IN_A_ROW"), _STOPPED
+    ("EVIDENCE_BREAKER_SHARE", "EVIDENCE_BREAKER_MINIMUM", "EVIDENCE_BREAKER_IN_A_ROW"), _NO_BREAKER_ADVICE
 )
 COMMANDS: Final = {
-    "resume": FormerCommand(_STOPPED, "[]"),
+    "resume": FormerCommand(_NO_BREAKER_ADVICE, "[]"),
     "compact": FormerCommand("workers merge small files, see EVIDENCE_COMPACT_INTERVAL", '{"tables": [], "busy": []}'),
     "contracts export": FormerCommand("use `evidence contracts schema`", None),
     "dlq export": FormerCommand('run: evidence query "SELECT * FROM refused"', '{"letters": 0, "files": 0}'),
@@ -57,11 +57,11 @@ OPTIONS: Final = {
     "dlq show": {"--topic": FormerOption("the place of the record names its topic")},
     "dlq replay": {
         "--anyway": FormerOption("only valid records are sent; fix the flag file", is_refused=True, takes_value=False),
-        "--max": FormerOption(_CHOOSE, is_refused=True),
+        "--max": FormerOption(_FILTER_ADVICE, is_refused=True),
         "--max-replays": FormerOption("only valid records are sent"),
         "--rate": FormerOption("records are sent as fast as the brokers accept them"),
         "--to": FormerOption("records go to the topic that they came from", is_refused=True),
-        "--topic": FormerOption(_CHOOSE, is_refused=True),
+        "--topic": FormerOption(_FILTER_ADVICE, is_refused=True),
     },
     "traffic": {
         "--seed": FormerOption("no two runs are alike"),
@@ -71,44 +71,46 @@ OPTIONS: Final = {
 
 
 def drop_settings() -> None:
-    """Remove former settings from the environment, where they would be unknown names."""
+    """Remove deprecated settings from the environment, so that they are not rejected as unknown."""
     for name in SETTINGS.keys() & os.environ.keys():
         del os.environ[name]
         _warn(name, SETTINGS[name])
 
 
 def stand_in(name: str) -> typer.Typer:
-    """Return a command in place of a former one; it accepts any arguments."""
-    former = COMMANDS[name]
+    """Return the placeholder of a deprecated command, which accepts any arguments."""
+    deprecation = COMMANDS[name]
     app = typer.Typer(add_completion=False)
 
-    @app.command(name, help=former.advice, context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
+    @app.command(
+        name, help=deprecation.advice, context_settings={"ignore_unknown_options": True, "allow_extra_args": True}
+    )
     def run(as_json: JsonOption = False) -> None:
-        if former.json is None:
-            raise SettingsError(f"evidence {name} is gone; {former.advice}")
-        _warn(f"evidence {name}", former.advice)
+        if deprecation.json is None:
+            raise SettingsError(f"evidence {name} is gone; {deprecation.advice}")
+        _warn(f"evidence {name}", deprecation.advice)
         if as_json:
-            say(former.json)
+            say(deprecation.json)
 
     return app
 
 
 def add_options(name: str, command: Any) -> None:  # noqa: ANN401 - typer has no public name for its type
-    """Add the former options of a command, and of its subcommands."""
-    for option, former in OPTIONS.get(name, {}).items():
-        command.params.append(_hidden_option(option, former))
+    """Add the deprecated options of a command and its subcommands."""
+    for option, deprecation in OPTIONS.get(name, {}).items():
+        command.params.append(_hidden_option(option, deprecation))
     for word, subcommand in getattr(command, "commands", {}).items():
         add_options(f"{name} {word}", subcommand)
 
 
-def _hidden_option(name: str, former: FormerOption) -> object:
+def _hidden_option(name: str, deprecation: FormerOption) -> object:
     def on_use(context: typer.Context, value: str | None) -> None:
         if value is None:
             return
-        if former.is_refused or (former.values and value not in former.values):
-            raise SettingsError(f"{name} is gone; {former.advice}")
-        _warn(name, former.advice)
-        if parameter := former.values.get(value):
+        if deprecation.is_refused or (deprecation.values and value not in deprecation.values):
+            raise SettingsError(f"{name} is gone; {deprecation.advice}")
+        _warn(name, deprecation.advice)
+        if parameter := deprecation.values.get(value):
             context.default_map = {**(context.default_map or {}), parameter: True}
 
     option = typer.Option(name, hidden=True, expose_value=False, is_eager=True, callback=on_use)
@@ -118,11 +120,11 @@ def _hidden_option(name: str, former: FormerOption) -> object:
     def without_value(_: Annotated[bool | None, option] = None) -> None: ...
 
     app = typer.Typer(add_completion=False)  # typer builds options only from signatures
-    app.command()(with_value if former.takes_value else without_value)
+    app.command()(with_value if deprecation.takes_value else without_value)
     (parameter,) = typer.main.get_command(app).params
     parameter.name = f"former{name}"
     return parameter
 
 
-def _warn(what: str, advice: str) -> None:
-    typer.echo(f"evidence: {what} is gone; {advice}", err=True)
+def _warn(name: str, advice: str) -> None:
+    typer.echo(f"evidence: {name} is gone; {advice}", err=True)

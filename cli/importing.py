@@ -18,10 +18,10 @@ from operations.memory import without_collector
 from pipeline.runtime.settings import load
 from unit_metrics.files.cells import DateOrder
 
-_SHOWN: Final = 20
+_MAX_SHOWN_ROWS: Final = 20
 
 
-def _column(text: str, metavar: str | None = "COLUMN", *names: str) -> Any:  # noqa: ANN401 - as typer returns it
+def _data_option(text: str, metavar: str | None = "COLUMN", *names: str) -> Any:  # noqa: ANN401 - as typer returns it
     return typer.Option(*names, metavar=metavar, help=text, rich_help_panel="What the data means")
 
 
@@ -39,29 +39,29 @@ def import_files(  # noqa: PLR0913 - the options of the command
         bool,
         typer.Option("--single-look", help="The test is over, and was not stopped for its figures: needs fewer units."),
     ] = False,
-    control: Annotated[str | None, _column("The control, for a new flag file.", "NAME")] = None,
-    unit: Annotated[str | None, _column("The ID of what was assigned. Without one, each row is a unit.")] = None,
-    rows_are_units: Annotated[bool, _column("Each row was assigned by itself.", None, "--rows-are-units")] = False,
-    variation: Annotated[str | None, _column("The variation. Without one, each file is a variation.")] = None,
-    time: Annotated[str | None, _column("When it happened.")] = None,
-    dates: Annotated[DateOrder | None, _column("The order of dates such as 06/07/2026.", None)] = None,
-    model: Annotated[str | None, _column("The model that answered.")] = None,
-    failed: Annotated[str | None, _column("Whether the call failed, or its status or error.")] = None,
+    control: Annotated[str | None, _data_option("The control, for a new flag file.", "NAME")] = None,
+    unit: Annotated[str | None, _data_option("The ID of what was assigned. Without one, each row is a unit.")] = None,
+    rows_are_units: Annotated[bool, _data_option("Each row was assigned by itself.", None, "--rows-are-units")] = False,
+    variation: Annotated[str | None, _data_option("The variation. Without one, each file is a variation.")] = None,
+    time: Annotated[str | None, _data_option("When it happened.")] = None,
+    dates: Annotated[DateOrder | None, _data_option("The order of dates such as 06/07/2026.", None)] = None,
+    model: Annotated[str | None, _data_option("The model that answered.")] = None,
+    failed: Annotated[str | None, _data_option("Whether the call failed, or its status or error.")] = None,
     metric: Annotated[
         list[str] | None,
-        _column(
+        _data_option(
             "A metric for a new flag file, such as cost:decrease:sum or status=solved:increase. Can be repeated; the "
             "first is primary.",
             "COLUMN[:GOAL]",
         ),
     ] = None,
-    attribute: Annotated[list[str] | None, _column("An attribute for segments. Can be repeated.")] = None,
-    ignore: Annotated[list[str] | None, _column("A column that does not matter. Can be repeated.")] = None,
+    attribute: Annotated[list[str] | None, _data_option("An attribute for segments. Can be repeated.")] = None,
+    ignore: Annotated[list[str] | None, _data_option("A column that does not matter. Can be repeated.")] = None,
     where: Annotated[
-        list[str] | None, _column("Only rows with this value; != negates. Can be repeated.", "COLUMN=VALUE")
+        list[str] | None, _data_option("Only rows with this value; != negates. Can be repeated.", "COLUMN=VALUE")
     ] = None,
     source: Annotated[
-        Path | None, _column("A source file that maps the rows to events, as for a topic.", "FILE")
+        Path | None, _data_option("A source file that maps the rows to events, as for a topic.", "FILE")
     ] = None,
     bad_rows: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Write the reasons for all skipped rows and values.")
@@ -73,7 +73,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
     Asks about what the data leaves open; without a terminal, it then gives no recommendation. Exits 4 if some rows or
     values were skipped.
     """
-    named: dict[ColumnRole, str | None] = {
+    column_options: dict[ColumnRole, str | None] = {
         "unit": unit,
         "variation": variation,
         "time": time,
@@ -81,7 +81,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         "failed": failed,
     }
     choices = Choices(
-        columns={role: title for role, title in named.items() if title is not None},
+        columns={role: title for role, title in column_options.items() if title is not None},
         rows_are_units=rows_are_units,
         control=control,
         metrics=tuple(map(MetricChoice.parse, metric or ())),
@@ -93,17 +93,17 @@ def import_files(  # noqa: PLR0913 - the options of the command
         source=None if source is None else str(source.absolute()),
     )
     is_terminal = sys.stdin.isatty() and sys.stderr.isatty() and not as_json
-    dialogue = Dialogue(_note, _ask if is_terminal else Dialogue().ask, lambda: shown_progress("events"))
+    dialogue = Dialogue(_print_note, _ask if is_terminal else Dialogue().ask, lambda: shown_progress("events"))
     with without_collector():
         result = Import(load(), ImportRequest(files, local, flag, choices, replace), dialogue).run()
 
-    bad = sorted([*result.bad_rows, *result.bad_cells])
-    for row in bad[:_SHOWN]:
-        _note(str(row))
+    skipped = sorted([*result.bad_rows, *result.bad_cells])
+    for row in skipped[:_MAX_SHOWN_ROWS]:
+        _print_note(str(row))
     if bad_rows is not None:
-        write(bad_rows, "".join(f"{safe(str(row))}\n" for row in bad))
-    elif len(bad) > _SHOWN:
-        _note(f"… and {len(bad) - _SHOWN:,} more; --bad-rows FILE lists them all")
+        write(bad_rows, "".join(f"{safe(str(row))}\n" for row in skipped))
+    elif len(skipped) > _MAX_SHOWN_ROWS:
+        _print_note(f"… and {len(skipped) - _MAX_SHOWN_ROWS:,} more; --bad-rows FILE lists them all")
 
     has_events = bool(result.events or result.known_events)
     if as_json:
@@ -113,27 +113,29 @@ def import_files(  # noqa: PLR0913 - the options of the command
     elif has_events:
         _report(result, local=local)
     else:
-        _note("Nothing was imported. Check the columns; if the data is of another test, name a new flag with --flag.")
+        _print_note(
+            "Nothing was imported. Check the columns; if the data is of another test, name a new flag with --flag."
+        )
 
-    if bad:
+    if skipped:
         raise typer.Exit(Exit.PARTLY if has_events else Exit.WRONG)
 
 
-def _note(text: str) -> None:
+def _print_note(text: str) -> None:
     print(*map(safe, text.split("\n")), sep="\n", file=sys.stderr)  # noqa: T201 - not the result
 
 
 def _ask(question: Question) -> Answer | None:
     """Ask on the terminal. There is no default answer: that would be a guess."""
     answers = {str(number): answer for number, answer in enumerate(question.answers, 1)}
-    _note("\n".join(["", safe(question.text), *(f"  {number}  {answer}" for number, answer in answers.items())]))
-    wanted = "one or more numbers" if question.takes_several else "a number"
+    _print_note("\n".join(["", safe(question.text), *(f"  {number}  {answer}" for number, answer in answers.items())]))
+    expected = "one or more numbers" if question.takes_several else "a number"
     while True:
-        typer.echo(f"Type {wanted}, or press Enter to leave it open: ", nl=False, err=True)
-        typed = sys.stdin.readline().strip()
-        if not typed or typed in answers:
-            return answers.get(typed)
-        numbers = typed.replace(",", " ").split()
+        typer.echo(f"Type {expected}, or press Enter to leave it open: ", nl=False, err=True)
+        reply = sys.stdin.readline().strip()
+        if not reply or reply in answers:
+            return answers.get(reply)
+        numbers = reply.replace(",", " ").split()
         if question.takes_several and numbers and answers.keys() >= {*numbers}:
             return combine([answers[number] for number in numbers])
 

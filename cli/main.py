@@ -1,7 +1,7 @@
 """The command `evidence`: the list of its commands.
 
-Each is a function or a `typer.Typer` in a module of its own, imported when the command is called: `evidence --help`
-takes 0.3 s, and would take 1.4 s if it imported them all.
+Each command is a function or a `typer.Typer` in its own module, which is imported only when the command is called.
+`evidence --help` takes 0.3 s, and would take 1.4 s if it imported all modules.
 """
 
 import sys
@@ -58,7 +58,7 @@ _GROUPS: Final = {
         "dlq": Listed("cli.dlq.cli", "dlq_app", "List, show and replay dead letters."),
     },
 }
-COMMANDS: Final = {name: listed for group in _GROUPS.values() for name, listed in group.items()}
+COMMANDS: Final = {name: entry for group in _GROUPS.values() for name, entry in group.items()}
 
 
 def command() -> None:
@@ -70,7 +70,7 @@ def command() -> None:
 
 def main() -> None:
     """Run the command line and exit; an error is one line on stderr that says what to do next."""
-    app = typer.Typer(cls=_Commands, add_completion=False, no_args_is_help=True)
+    app = typer.Typer(cls=_LazyCommandGroup, add_completion=False, no_args_is_help=True)
     app.callback()(_evidence)
     print_any_character()
     with errors():
@@ -117,15 +117,15 @@ def _hide_type_of_switches(command: Any, ctx: typer.Context) -> None:  # noqa: A
         _hide_type_of_switches(subcommand, ctx)
 
 
-class _Commands(TyperGroup):
+class _LazyCommandGroup(TyperGroup):
     """Lists all commands, and imports only the one that is called."""
 
     def __init__(self, **options: Any) -> None:  # noqa: ANN401 - those of typer
         super().__init__(**options)
         self.commands = {
-            name: TyperCommand(name, help=listed.summary, rich_help_panel=title)
+            name: TyperCommand(name, help=entry.summary, rich_help_panel=title)
             for title, group in _GROUPS.items()
-            for name, listed in group.items()
+            for name, entry in group.items()
         }
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - see `load_command`

@@ -47,33 +47,33 @@ def plan(
     as_json: JsonOption = False,
 ) -> None:
     """Say how many units and days a test takes until each metric can show a change."""
-    from readout.plan import plan as planned  # noqa: PLC0415 - loads NumPy
+    from readout.plan import plan as compute_plan  # noqa: PLC0415 - loads NumPy
 
-    change = _change(detect) if detect else None
-    contract, figures = _known(flag)
+    change = _parse_change(detect) if detect else None
+    contract, figures = _load_flag(flag)
     if contract.control is None or len(contract.variations) == 1 or not contract.all_metrics:
         raise SettingsError(f"{flag} has no metrics, or no variations to compare; see: evidence contracts check")
-    so_far = figures.units.get(contract.control, 0)
-    given = dict(_baseline(text, contract, so_far) for text in baseline or ())
-    figures = replace(figures, arms={**figures.arms, **given}, units_a_day=units_a_day or figures.units_a_day)
+    control_units = figures.units.get(contract.control, 0)
+    baselines = dict(_parse_baseline(text, contract, control_units) for text in baseline or ())
+    figures = replace(figures, arms={**figures.arms, **baselines}, units_a_day=units_a_day or figures.units_a_day)
     if not figures.arms:
         raise SettingsError(f"the lake has no figures of {flag} yet; say what control has, such as --baseline 64%")
-    found = planned(contract, figures, change)
+    result = compute_plan(contract, figures, change)
     if as_json:
-        metrics = [{**asdict(metric), "change": str(metric.change)} for metric in found.metrics]
-        say(json.dumps({**asdict(found), "metrics": metrics}, ensure_ascii=False))
+        metrics = [{**asdict(metric), "change": str(metric.change)} for metric in result.metrics]
+        say(json.dumps({**asdict(result), "metrics": metrics}, ensure_ascii=False))
     else:
-        print_table(_rendered(found, contract))
+        print_table(_render(result, contract))
 
 
-def _known(flag: str) -> "tuple[Contract, Figures]":
+def _load_flag(flag: str) -> "tuple[Contract, Figures]":
     """Return the flag file, or else the contract in the lake, and what the lake knows of the test so far."""
     from readout.lake import observe  # noqa: PLC0415 - loads DuckDB
     from readout.plan import Figures, figures_of  # noqa: PLC0415
 
     settings = load()
     files = contracts_at(settings.flags) if settings.flags.exists() else ()
-    contract = next((each for each in files if each.flag_key == flag), None)
+    contract = next((contract for contract in files if contract.flag_key == flag), None)
     try:
         observed = observe(settings.lake, flag, datetime.now(UTC))
     except (LakeError, UnknownFlag) as error:
@@ -87,8 +87,8 @@ def _known(flag: str) -> "tuple[Contract, Figures]":
     return contract or load_contract(observed.contract, f"{flag}.yaml"), figures_of(observed)
 
 
-def _change(text: str) -> Margin:
-    """Return the change; a point of a proportion is a per cent that is no share of control."""
+def _parse_change(text: str) -> Margin:
+    """Parse --detect: "2 points" is an absolute change of 0.02, and "10%" is relative to control."""
     value, is_points = re.subn(r" ?points?$", "%", text.strip())
     try:
         return replace(Margin.of(value), is_relative=not is_points)
@@ -98,21 +98,24 @@ def _change(text: str) -> Margin:
         ) from None
 
 
-def _baseline(text: str, contract: Contract, units: int) -> tuple[str, Arm]:
+def _parse_baseline(text: str, contract: Contract, units: int) -> tuple[str, Arm]:
     """Return the metric that a baseline is about, and its statistics, as if all `units` so far had had a value."""
     name, _, value = text.rpartition("=")
-    metric = next(
-        (each for each in contract.all_metrics if each.name == name or (not name and each.role == "primary")), None
-    )
+    if name:
+        matches = (metric for metric in contract.all_metrics if metric.name == name)
+    else:
+        matches = (metric for metric in contract.all_metrics if metric.role == "primary")
+    metric = next(matches, None)
     if metric is None:
-        known = ", ".join(each.name for each in contract.all_metrics)
+        names = ", ".join(metric.name for metric in contract.all_metrics)
         raise SettingsError(
-            f"--baseline {text[:64]}: name a metric, such as {known.split(', ')[0]}=64%; there are: {known}"
+            f"--baseline {text[:64]}: name a metric, such as {names.split(', ')[0]}=64%; there are: {names}"
         )
-    share, mean = _PER_CENT.fullmatch(value.strip()), _MEAN.fullmatch(value.strip())
+    share = _PER_CENT.fullmatch(value.strip())
+    mean = _MEAN.fullmatch(value.strip())
     if metric.kind == "proportion" and share and float(share[1]) <= 100:  # noqa: PLR2004 - per cent
-        yes = float(share[1]) / 100
-        return metric.name, Arm(units, yes, yes * (1 - yes))
+        rate = float(share[1]) / 100
+        return metric.name, Arm(units, rate, rate * (1 - rate))
     if metric.kind in {"mean", "ratio"} and mean:
         return metric.name, Arm(units, float(mean[1]), float(mean[2]) ** 2)
     needs = {"proportion": "a share such as 64%", "quantile": "the figures of a lake"}
@@ -120,7 +123,7 @@ def _baseline(text: str, contract: Contract, units: int) -> tuple[str, Arm]:
     raise SettingsError(f"--baseline {text[:64]}: {metric.name} is a {metric.kind}; it needs {need}")
 
 
-def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
+def _render(result: "Plan", contract: Contract) -> "RenderableType":
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
@@ -128,43 +131,47 @@ def _rendered(found: "Plan", contract: Contract) -> "RenderableType":
     from readout.terminal import framed  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
-    rate = f", {found.units_a_day:,.0f} per day" if found.units_a_day else ""
-    table = framed("", "control", "change", units, "days", *(["shown today"] if found.units else []))
+    rate = f", {result.units_a_day:,.0f} per day" if result.units_a_day else ""
+    table = framed("", "control", "change", units, "days", *(["shown today"] if result.units else []))
     measured_in = {metric.name: metric.measured_in for metric in contract.all_metrics}
-    for metric in found.metrics:
+    for metric in result.metrics:
         unit = measured_in[metric.name]
         table.add_row(
             Text(label(metric.name, metric.quantile)),
-            Text(_value(metric.control, metric, unit)),
-            Text(_difference(metric.change.amount, metric, unit)),
+            Text(_format_value(metric.control, metric, unit)),
+            Text(_format_difference(metric.change.amount, metric, unit)),
             f"{metric.units:,}" if metric.units else "–",
             f"{metric.days:,}" if metric.days else "–",
-            *([Text(_difference(metric.today, metric, unit))] if found.units else []),
-            style="bold" if metric.name == found.slowest else "",
+            *([Text(_format_difference(metric.today, metric, unit))] if result.units else []),
+            style="bold" if metric.name == result.slowest else "",
         )
     lines = []
-    if found.slowest:
+    if result.slowest:
         lines.append(
-            f"{label(found.slowest)} takes longest. To wait for all metrics, set minimumUnits: {found.minimum_units}"
+            f"{label(result.slowest)} takes longest. To wait for all metrics, set minimumUnits: {result.minimum_units}"
         )
-    if unknown := [label(metric.name).lower() for metric in found.metrics if metric.control is None]:
+    if unknown := [label(metric.name).lower() for metric in result.metrics if metric.control is None]:
         lines.append(f"Unknown in control: {listed(unknown)}. Add --baseline; quantiles need the figures of a lake.")
-    if never := [label(each.name).lower() for each in found.metrics if each.control is not None and not each.units]:
-        lines.append(f"No test gets enough new units for {listed(never)}: choose a larger change, or one in points.")
-    if not found.units_a_day:
+    if unreachable := [
+        label(metric.name).lower() for metric in result.metrics if metric.control is not None and not metric.units
+    ]:
+        lines.append(
+            f"No test gets enough new units for {listed(unreachable)}: choose a larger change, or one in points."
+        )
+    if not result.units_a_day:
         lines.append("For the number of days, add --units-a-day.")
-    head = Text.assemble((found.flag_key, "bold"), f"  {found.units:,} {units} so far{rate}\n")
+    head = Text.assemble((result.flag_key, "bold"), f"  {result.units:,} {units} so far{rate}\n")
     return Group(head, table, Text("\n" + "\n".join(lines)))
 
 
-def _value(value: float | None, metric: "PlannedMetric", unit: str | None) -> str:
+def _format_value(value: float | None, metric: "PlannedMetric", unit: str | None) -> str:
     """Return a value of a metric with its unit of measurement."""
-    written = amount(value, metric.kind)
-    return written if value is None or metric.kind == "proportion" else in_unit(written, unit)
+    text = amount(value, metric.kind)
+    return text if value is None or metric.kind == "proportion" else in_unit(text, unit)
 
 
-def _difference(change: float | None, metric: "PlannedMetric", unit: str | None) -> str:
+def _format_difference(change: float | None, metric: "PlannedMetric", unit: str | None) -> str:
     """Return a change in points or per cent, or else in the metric's own unit."""
     if metric.change.is_relative:
         return amount(change, "relative")
-    return amount(change, "points") if metric.kind == "proportion" else _value(change, metric, unit)
+    return amount(change, "points") if metric.kind == "proportion" else _format_value(change, metric, unit)

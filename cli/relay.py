@@ -26,7 +26,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.logs import configure
 from pipeline.runtime.settings import Settings, load
 
-_STOP_S: Final = 20
+_STOP_TIMEOUT_S: Final = 20
 
 
 def relay(  # noqa: PLR0913 - the options of the command
@@ -65,7 +65,7 @@ def relay(  # noqa: PLR0913 - the options of the command
     configure(settings)
 
     if count is not None:
-        _try(settings, count, topic or [], as_json=as_json)
+        _preview(settings, count, topic or [], as_json=as_json)
     elif retry:
         _retry(settings, since, as_json=as_json)
     elif retires:
@@ -80,17 +80,17 @@ def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     instance = Relay(settings, stop, stop_at_end=stop_at_end)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
-    threading.Thread(target=_end_in_time, args=(stop,), daemon=True).start()
+    threading.Thread(target=_enforce_stop_timeout, args=(stop,), daemon=True).start()
     with serving_metrics(settings, instance), shown_progress("records") as progress:
         instance.run(progress)
     if not stop.is_set():
         _report(instance.publisher.tallies, instance.sources, {}, as_json=as_json)
 
 
-def _end_in_time(stop: threading.Event) -> None:
+def _enforce_stop_timeout(stop: threading.Event) -> None:
     """Exit if stopping takes long: without brokers, librdkafka may wait for ever to commit or to leave its group."""
     stop.wait()
-    time.sleep(_STOP_S)
+    time.sleep(_STOP_TIMEOUT_S)
     typer.echo("evidence: the brokers do not answer; the next relay continues from the last commit", err=True)
     os._exit(Exit.UNREACHABLE)
 
@@ -107,7 +107,8 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
         job.since(start)
     if count := job.corrections.uncorrected:
         problem = (
-            f"{_many(count, 'changed event')} cannot be corrected; the first form may count, unless workers refused it"
+            f"{_plural(count, 'changed event')} cannot be corrected; "
+            "the first form may count, unless workers refused it"
         )
         typer.echo(f"evidence: {problem}. Relay into new topics and a new lake before you decide", err=True)
     _report(job.publisher.tallies, job.sources, job.gone, as_json=as_json)
@@ -116,38 +117,38 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
 
 
 def _report(
-    tallies: Mapping[str, Tally], sources: Mapping[str, Source], gone: Mapping[str, int], *, as_json: bool
+    tallies: Mapping[str, Tally], sources: Mapping[str, Source], expired: Mapping[str, int], *, as_json: bool
 ) -> None:
     has_letters = any(tally.dead_letters for tally in tallies.values())
     if as_json:
         topics = {topic: asdict(tally) | {"dead_letters": {**tally.dead_letters}} for topic, tally in tallies.items()}
-        say(json.dumps({"topics": topics, "gone": gone}))
+        say(json.dumps({"topics": topics, "gone": expired}))
     else:
         lines = [line for topic, tally in sorted(tallies.items()) for line in _tally_lines(topic, tally)]
-        lines += _absences(sources)
-        lines += [f"{topic}: {_many(count, 'record')} expired before the retry" for topic, count in gone.items()]
+        lines += _missing_field_lines(sources)
+        lines += [f"{topic}: {_plural(count, 'record')} expired before the retry" for topic, count in expired.items()]
         if has_letters:
             lines.append("After a fix, relay the dead letters with: evidence relay --retry")
         say("\n".join(map(safe, lines)) or "Nothing to relay.")
-    if has_letters or gone:
+    if has_letters or expired:
         raise typer.Exit(Exit.PARTLY)
 
 
 def _tally_lines(topic: str, tally: Tally) -> Iterator[str]:
-    events = ", ".join(_many(count, kind) for kind, count in tally.events.items() if count) or "no events"
+    events = ", ".join(_plural(count, kind) for kind, count in tally.events.items() if count) or "no events"
     skipped = f"; {tally.skipped:,} matched no entry" if tally.skipped else ""
-    yield f"{topic}: {_many(tally.records, 'record')} gave {events}{skipped}"
+    yield f"{topic}: {_plural(tally.records, 'record')} gave {events}{skipped}"
     for reason, count in tally.dead_letters.most_common():
-        yield f"  {_many(count, 'dead letter')}: {reason}"
+        yield f"  {_plural(count, 'dead letter')}: {reason}"
 
 
-def _absences(sources: Mapping[str, Source]) -> Iterator[str]:
+def _missing_field_lines(sources: Mapping[str, Source]) -> Iterator[str]:
     for source in dict.fromkeys(sources.values()):
         for (field, reason), count in sorted(source.mapping.absent.items()):
-            yield f"{source.file}: {field.describe(reason)} in {_many(count, 'record')}"
+            yield f"{source.file}: {field.describe(reason)} in {_plural(count, 'record')}"
 
 
-def _try(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:
+def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:
     trials = try_sources(settings, count, topics)
     if as_json:
         say(json.dumps([asdict(trial) for trial in trials]))
@@ -159,7 +160,7 @@ def _try(settings: Settings, count: int, topics: list[str], *, as_json: bool) ->
 
 
 def _event_lines(trial: Trial) -> Iterator[str]:
-    yield f"{trial.topic}: the newest {_many(len(trial.records), 'record')}, read by {trial.file}"
+    yield f"{trial.topic}: the newest {_plural(len(trial.records), 'record')}, read by {trial.file}"
     fates = Counter[tuple[str, str]]()
     for record in trial.records:
         for event in record.events:
@@ -177,23 +178,23 @@ def _event_lines(trial: Trial) -> Iterator[str]:
 
     if fates:
         yield ""
-        yield ", ".join(f"{_many(count, noun)} {fate}" for (noun, fate), count in sorted(fates.items()))
+        yield ", ".join(f"{_plural(count, noun)} {fate}" for (noun, fate), count in sorted(fates.items()))
     for warning in trial.warnings:
         yield f"! {warning}"
 
 
 def _path_lines(trial: Trial) -> Iterator[str]:
-    yield f"{trial.topic} has no source file. Its newest {_many(len(trial.records), 'record')}, in {trial.format}:"
+    yield f"{trial.topic} has no source file. Its newest {_plural(len(trial.records), 'record')}, in {trial.format}:"
     rows = [("path", "type", "records")]
-    rows += [(safe(found.path), " or ".join(found.types), f"{found.records:,}") for found in trial.paths]
+    rows += [(safe(field.path), " or ".join(field.types), f"{field.records:,}") for field in trial.paths]
     path_width, type_width, _ = (max(map(len, column)) for column in zip(*rows, strict=True))
     if trial.paths:
         yield ""
         for path, types, records in rows:
             yield f"{path:<{path_width}}  {types:<{type_width}}  {records:>7}"
     for problem, count in Counter(record.problem for record in trial.records if record.problem).items():
-        yield f"✗ {_many(count, 'record')}: {problem}"
+        yield f"✗ {_plural(count, 'record')}: {problem}"
 
 
-def _many(count: int, noun: str) -> str:
+def _plural(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"

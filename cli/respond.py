@@ -65,13 +65,19 @@ def respond(  # noqa: PLR0913 - the options of the command
     flags = _flag_service(service, url, project, environment)
     if apply and flags is None:
         raise SettingsError("--apply needs a flag service; set --service")
-    policy = Policy(flags, apply, _duration("--verify-for", verify_for), _duration("--grace", grace), pages_url)
+    policy = Policy(
+        flags,
+        apply,
+        _parse_duration_option("--verify-for", verify_for),
+        _parse_duration_option("--grace", grace),
+        pages_url,
+    )
     notifier = Notifier(notify or ())
 
-    printing = threading.Lock()
+    print_lock = threading.Lock()
 
     def show(update: Update | StepChange) -> None:
-        with printing:
+        with print_lock:
             say(_as_json(update) if as_json else _as_text(update))
             sys.stdout.flush()
 
@@ -82,7 +88,8 @@ def respond(  # noqa: PLR0913 - the options of the command
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
-    clock, process = Clock().now, ReadoutProcess()
+    clock = Clock().now
+    process = ReadoutProcess()
     steps = NextSteps(settings, process.compute, notifier, pages_url, show) if readouts else None
     access = AccessChecks(flags, lambda: responder.book, notifier, pages_url) if flags else None
     for background in (steps, access):
@@ -98,7 +105,7 @@ def respond(  # noqa: PLR0913 - the options of the command
 
 
 def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:
-    """Return the configured service. The variables FEATBIT_… and ROLLBACK_WEBHOOK choose one too."""
+    """Return the configured flag service. The variables FEATBIT_URL and ROLLBACK_WEBHOOK also select a service."""
     token = os.getenv("FLAGS_TOKEN", "")
     if name in {None, "featbit"} and os.getenv("FEATBIT_URL"):
         name = "featbit"
@@ -113,7 +120,7 @@ def _flag_service(name: ServiceName | None, url: str, project: str, environment:
     return flag_service(name, url=url, token=token, project=project, environment=environment)
 
 
-def _duration(option: str, text: str) -> int:
+def _parse_duration_option(option: str, text: str) -> int:
     try:
         duration = parse_duration(text)
     except ValueError as error:

@@ -18,7 +18,7 @@ def trim_libraries() -> None:
 
 
 def collect_rarely() -> None:
-    """Look for garbage after 50,000 new objects, not 700. Most belong to modules that a command imports late."""
+    """Collect garbage after 50,000 new objects, not 700. Most objects belong to lazily imported modules."""
     gc.set_threshold(50_000)
 
 
@@ -33,7 +33,7 @@ def import_command(module: str) -> ModuleType:
 
 
 def _shorten_exit(*, is_duckdb_frozen: bool) -> None:
-    """Spare Python the search of all modules for garbage while it exits: up to 0.3 s."""
+    """Skip the garbage collection of all modules at exit, which takes up to 0.3 s."""
     gc.disable()
     if is_duckdb_frozen:  # it prints a warning if any of its objects is not freed
         gc.unfreeze()

@@ -25,10 +25,10 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings, load
 from signals.rule_progress import Rules
 
-_MOST_HARM: Final = 3
-_MOST_FLAGS: Final = 3
+_MAX_SIGNALS: Final = 3
+_MAX_FLAGS: Final = 3
 
-_MOST_REFUSED: Final = 8
+_MAX_REFUSED: Final = 8
 """Rows that are shown; `evidence dlq ls` has all of them."""
 
 
@@ -45,16 +45,16 @@ def status(
         raise SettingsError("--watch needs a terminal; leave it out to see the status once")
     settings = load()
     if watch:
-        found = watched(settings, Console(), seconds)
+        current = watched(settings, Console(), seconds)
     else:
-        found = look(settings, Clock().now())
+        current = look(settings, Clock().now())
         if as_json:
-            say(json.dumps({**asdict(found), "fine": found.fine}))
+            say(json.dumps({**asdict(current), "fine": current.fine}))
         else:
-            print_table(screen(found))
-    if not found.reachable:
+            print_table(screen(current))
+    if not current.reachable:
         raise typer.Exit(Exit.UNREACHABLE)
-    if not found.fine:
+    if not current.fine:
         raise typer.Exit(Exit.WRONG)
 
 
@@ -62,50 +62,51 @@ def watched(
     settings: Settings, console: Console, seconds: float, keep_running: Callable[[], bool] = lambda: True
 ) -> Status:
     """Show the status on the whole terminal until Ctrl-C; return the last one."""
-    found = look(settings, Clock().now())
+    current = look(settings, Clock().now())
     with suppress(KeyboardInterrupt), Live(console=console, screen=True, auto_refresh=False) as live:
-        live.update(screen(found), refresh=True)
+        live.update(screen(current), refresh=True)
         while keep_running():
             time.sleep(seconds)
-            found = look(settings, Clock().now())
-            live.update(screen(found), refresh=True)
-    return found
+            current = look(settings, Clock().now())
+            live.update(screen(current), refresh=True)
+    return current
 
 
 def screen(status: Status) -> RenderableType:
     """Return the status for a terminal, in less than 30 lines."""
-    parts: list[RenderableType] = [*_harm(status), _verdict(status)]
+    parts: list[RenderableType] = [*_open_signal_lines(status), _verdict(status)]
     for problem in status.problems:
-        parts += [Text(), Text(problem.text), _fix(problem.fix)]
+        parts += [Text(), Text(problem.text), _command_hint(problem.fix)]
     parts += _rules_behind(status)
     if status.refused:
-        parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refused(status)]
-        parts.append(Text.assemble(_fix("evidence dlq ls --since 1h"), ", for those not replayed yet"))
-    return Group(*parts, Text(), _progress(status))
+        parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refusals_table(status)]
+        parts.append(Text.assemble(_command_hint("evidence dlq ls --since 1h"), ", for those not replayed yet"))
+    return Group(*parts, Text(), _progress_table(status))
 
 
 def _verdict(status: Status) -> Text:
     if status.problems:
         return Text("✗ Needs attention", "bold red")
-    if not any(each.checkpoint for each in status.partitions):
-        why = "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL\n"
-        return Text.assemble((why, "bold"), _fix("evidence worker"), ", if none runs")
+    if not any(partition.checkpoint for partition in status.partitions):
+        message = "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL\n"
+        return Text.assemble((message, "bold"), _command_hint("evidence worker"), ", if none runs")
     count = len(status.partitions)
     if status.harm:
         return Text(f"The pipeline works: {count} of {count} partitions are healthy")
     return Text(f"✓ {count} of {count} partitions are healthy", "bold green")
 
 
-def _harm(status: Status) -> Iterator[RenderableType]:
-    """Yield the rollback signals that continue."""
-    for each in status.harm[:_MOST_HARM]:
-        is_severe = each.severity == "severe"
+def _open_signal_lines(status: Status) -> Iterator[RenderableType]:
+    for harm in status.harm[:_MAX_SIGNALS]:
+        is_severe = harm.severity == "severe"
         title = ("✗ Harm continues  ", "bold red") if is_severe else ("! Telemetry is missing  ", "bold yellow")
-        yield Text.assemble(title, safe(each.flag))
-        yield Text(safe(each.summary))
-        yield Text.assemble(_fix(f"evidence signals {each.signal[:8]}"), f", for {duration(status.now - each.since)}\n")
-    if len(status.harm) > _MOST_HARM:
-        yield Text.assemble(f"{len(status.harm) - _MOST_HARM} more", _fix("evidence signals"), "\n")
+        yield Text.assemble(title, safe(harm.flag))
+        yield Text(safe(harm.summary))
+        yield Text.assemble(
+            _command_hint(f"evidence signals {harm.signal[:8]}"), f", for {duration(status.now - harm.since)}\n"
+        )
+    if len(status.harm) > _MAX_SIGNALS:
+        yield Text.assemble(f"{len(status.harm) - _MAX_SIGNALS} more", _command_hint("evidence signals"), "\n")
 
 
 def _rules_behind(status: Status) -> Iterator[RenderableType]:
@@ -114,11 +115,11 @@ def _rules_behind(status: Status) -> Iterator[RenderableType]:
         yield Text()
         yield Text.assemble(("! Rollback rules are behind  ", "bold yellow"), _name_flags(behind))
         yield Text.assemble(
-            _fix("evidence worker"), ", if none runs; otherwise see the log of the owner of partition 0"
+            _command_hint("evidence worker"), ", if none runs; otherwise see the log of the owner of partition 0"
         )
 
 
-def _evaluated(status: Status, rules: Rules) -> str:
+def _describe_rule_progress(status: Status, rules: Rules) -> str:
     """Say how far one kind of rules has been evaluated: a line for each time, the oldest first."""
     flags: dict[int, list[str]] = {}
     for progress in status.rules:
@@ -131,7 +132,7 @@ def _evaluated(status: Status, rules: Rules) -> str:
     return "\n".join(lines)
 
 
-def _relayed(status: Status) -> str:
+def _describe_relay(status: Status) -> str:
     lines = [f"{source.waiting:,} waiting in {safe(source.topic)}" for source in status.sources]
     if status.relay_dead_letters:
         lines.append(f"dead letters: {status.relay_dead_letters:,}; after a fix: evidence relay --retry")
@@ -141,42 +142,46 @@ def _relayed(status: Status) -> str:
 
 
 def _name_flags(flags: list[str]) -> str:
-    named = ", ".join(map(safe, flags[:_MOST_FLAGS]))
-    return f"{named} and {len(flags) - _MOST_FLAGS} more" if len(flags) > _MOST_FLAGS else named
+    named = ", ".join(map(safe, flags[:_MAX_FLAGS]))
+    return f"{named} and {len(flags) - _MAX_FLAGS} more" if len(flags) > _MAX_FLAGS else named
 
 
-def _fix(command: str) -> Text:
+def _command_hint(command: str) -> Text:
     return Text.assemble(("  → ", "dim"), (command, "bold"))
 
 
-def _refused(status: Status) -> Table:
+def _refusals_table(status: Status) -> Table:
     table = Table.grid(padding=(0, 3, 0, 0))
     table.add_column(justify="right")
     table.add_column(overflow="fold")
-    for each in status.refused[:_MOST_REFUSED]:
-        flag = Text("no flag named", "dim") if each.flag is None else Text(safe(shortened(each.flag, 50)))
-        owner = Text("" if each.owner is None else f"owner {safe(each.owner)}", "dim")
-        table.add_row(f"  {each.records:,}", flag, each.reason, owner)
+    for refusal in status.refused[:_MAX_REFUSED]:
+        flag = Text("no flag named", "dim") if refusal.flag is None else Text(safe(shortened(refusal.flag, 50)))
+        owner = Text("" if refusal.owner is None else f"owner {safe(refusal.owner)}", "dim")
+        table.add_row(f"  {refusal.records:,}", flag, refusal.reason, owner)
     return table
 
 
-def _progress(status: Status) -> Table:
-    """Return how far the pipeline is; of times, that of the partition that is furthest behind."""
+def _progress_table(status: Status) -> Table:
+    """Return a table of the pipeline's progress. "windows closed" is that of the partition that is furthest behind."""
     partitions = status.partitions
     waiting = Counter[str]()
-    for each in partitions:
-        waiting.update(each.lag)
-    committed = max((each.committed_at for each in partitions if each.committed_at is not None), default=None)
-    closed = min((each.closed_through for each in partitions if each.closed_through is not None), default=None)
+    for partition in partitions:
+        waiting.update(partition.lag)
+    committed = max(
+        (partition.committed_at for partition in partitions if partition.committed_at is not None), default=None
+    )
+    closed = min(
+        (partition.closed_through for partition in partitions if partition.closed_through is not None), default=None
+    )
     rows = {
         "waiting": ", ".join(f"{count:,} {safe(topic)}" for topic, count in waiting.items()),
-        "relay": _relayed(status),
+        "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
-        "window rules": _evaluated(status, "window"),
-        "segment rules": _evaluated(status, "segment"),
+        "window rules": _describe_rule_progress(status, "window"),
+        "segment rules": _describe_rule_progress(status, "segment"),
         "facts": f"{status.totals.get('facts', 0):,}",
-        "open events": f"{sum(each.open_events for each in partitions):,}",
+        "open events": f"{sum(partition.open_events for partition in partitions):,}",
         "lake": f"{safe(status.lake)}, group {safe(status.group)}, brokers {safe(status.brokers)}",
     }
     table = Table.grid(padding=(0, 3, 0, 0))

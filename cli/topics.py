@@ -34,14 +34,14 @@ def create(
 ) -> None:
     """Create any missing topics: the three input topics, their dead-letter topics and the signals topic."""
     settings = load()
-    made = cluster.create_topics(settings, _contracts(settings), partitions, replication)
+    results = cluster.create_topics(settings, _contracts(settings), partitions, replication)
     if as_json:
-        say(json.dumps([asdict(topic) for topic in made]))
+        say(json.dumps([asdict(topic) for topic in results]))
         return
-    for topic in made:
-        what = "created" if topic.made else "exists"
-        but = f", but {topic.problem}" if topic.problem else ""
-        say(f"{topic.topic:<24} {topic.partitions:>4} partitions  {what}{but}")
+    for topic in results:
+        state = "created" if topic.made else "exists"
+        caveat = f", but {topic.problem}" if topic.problem else ""
+        say(f"{topic.topic:<24} {topic.partitions:>4} partitions  {state}{caveat}")
 
 
 @topics.command("check")
@@ -141,12 +141,14 @@ def _costs(plan: Plan) -> Iterator[str]:
 
 
 def _describe_gap(gap: Gap) -> str:
-    place = f"{gap.topic} [{gap.partition}]"
+    location = f"{gap.topic} [{gap.partition}]"
     if gap.next_offset is None:
-        return f"{place}: unread records of the old topic, if it had any from offset {gap.first_offset} on, are lost."
+        return (
+            f"{location}: unread records of the old topic, if it had any from offset {gap.first_offset} on, are lost."
+        )
     lost = "1 unread record is lost" if gap.records == 1 else f"{gap.records:,} unread records are lost"
     times = f", from about {format_time(gap.since)} to {format_time(gap.until)}" if gap.since and gap.until else ""
-    return f"{place}: {lost}, offsets {gap.first_offset} to {gap.next_offset - 1}{times}."
+    return f"{location}: {lost}, offsets {gap.first_offset} to {gap.next_offset - 1}{times}."
 
 
 def _contracts(settings: Settings) -> ContractBook:

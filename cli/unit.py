@@ -22,10 +22,10 @@ from readout.unit.result import PathOfUnit, UnderFlag
 from readout.unit.words import headline, metric_value, numbers, timeline
 
 _WIDTH: Final = 120  # columns of a line that goes to a file or a pipe
-_BESIDE: Final = 48  # columns of a timeline beside the details
-_NARROWEST: Final = 30
+_FIXED_COLUMNS_WIDTH: Final = 48  # columns of a timeline beside the details
+_MIN_DETAILS_WIDTH: Final = 30
 _STYLES: Final = {"joined": "green", "by unit": "green", "open": "cyan", "unjoined": "yellow", "refused": "red"}
-_BELOW: Final = str.maketrans("┌└", "│ ")
+_BRACKET_CONTINUATIONS: Final = str.maketrans("┌└", "│ ")
 """The brackets beside further lines of details."""
 
 
@@ -48,46 +48,48 @@ def unit(
 
 def rendered(path: PathOfUnit, width: int, trace_url: str | None = None) -> RenderableType:
     """Return what to print, for a terminal of this width; `trace_url` is the pattern for the address of a trace."""
-    return Group(*(part for each in path.flags for part in _under_flag(path.unit_id, each, width, trace_url)))
+    return Group(*(part for flag in path.flags for part in _render_flag(path.unit_id, flag, width, trace_url)))
 
 
-def _under_flag(unit: str, under: UnderFlag, width: int, trace_url: str | None) -> Iterator[RenderableType]:
-    yield Text.assemble((safe(unit), "bold"), "  ", safe(under.flag_key or "no flag"), "\n")
-    yield Text(safe(headline(under)), "bold underline")
-    if under.counts_as is not None and under.why:
-        yield Text(safe(under.why))
+def _render_flag(unit: str, flag: UnderFlag, width: int, trace_url: str | None) -> Iterator[RenderableType]:
+    yield Text.assemble((safe(unit), "bold"), "  ", safe(flag.flag_key or "no flag"), "\n")
+    yield Text(safe(headline(flag)), "bold underline")
+    if flag.counts_as is not None and flag.why:
+        yield Text(safe(flag.why))
     yield Text()
-    yield _timeline(under, max(width - _BESIDE, _NARROWEST))
-    if under.metrics:
+    yield _timeline(flag, max(width - _FIXED_COLUMNS_WIDTH, _MIN_DETAILS_WIDTH))
+    if flag.metrics:
         yield Text()
-        yield _metrics(under)
-    if any(record.trace_id for record in under.records):
+        yield _metrics(flag)
+    if any(record.trace_id for record in flag.records):
         yield Text()
-        yield from _traces(under, trace_url)
-    refused = [record for record in under.records if record.fate == "refused" and record.reason != "rerouted"]
+        yield from _traces(flag, trace_url)
+    refused = [record for record in flag.records if record.fate == "refused" and record.reason != "rerouted"]
     if refused:
         yield Text(f"\nWhat is wrong with a refused record: evidence dlq show {safe(refused[0].place)}", "dim")
     yield Text()
 
 
-def _traces(under: UnderFlag, trace_url: str | None) -> Iterator[Text]:
+def _traces(flag: UnderFlag, trace_url: str | None) -> Iterator[Text]:
     """Yield each trace on a line that is never wrapped, so that terminals can open it."""
-    numbers_of: dict[str, list[str]] = {}
-    for number, record in enumerate(under.records, 1):
+    numbers_by_trace: dict[str, list[str]] = {}
+    for number, record in enumerate(flag.records, 1):
         if record.trace_id is not None:
-            numbers_of.setdefault(record.trace_id, []).append(str(number))
-    for trace_id, found in numbers_of.items():
+            numbers_by_trace.setdefault(record.trace_id, []).append(str(number))
+    for trace_id, record_numbers in numbers_by_trace.items():
         address = safe(address_of(trace_id, trace_url))
-        yield Text.assemble((f"trace of {', '.join(found)}  ", "dim"), address, no_wrap=True, overflow="ignore")
+        yield Text.assemble(
+            (f"trace of {', '.join(record_numbers)}  ", "dim"), address, no_wrap=True, overflow="ignore"
+        )
 
 
-def _timeline(under: UnderFlag, width: int) -> Table:
+def _timeline(flag: UnderFlag, width: int) -> Table:
     table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
     table.add_column("", justify="right", style="dim", no_wrap=True)
     for name in ("time (UTC)", "", "record", "fate", ""):
         table.add_column(name, no_wrap=True)
     day = ""
-    for line in timeline(under):
+    for line in timeline(flag):
         date = f"{line.time.day:>2} {line.time:%b}"
         time = Text.assemble((date if date != day else " " * len(date), "bold"), f" {line.time:%H:%M:%S}")
         day = date
@@ -95,7 +97,7 @@ def _timeline(under: UnderFlag, width: int) -> Table:
         table.add_row(
             str(line.number or ""),
             time,
-            "\n".join([line.brackets, *[line.brackets.translate(_BELOW)] * (len(details) - 1)]),
+            "\n".join([line.brackets, *[line.brackets.translate(_BRACKET_CONTINUATIONS)] * (len(details) - 1)]),
             line.kind,
             Text(line.fate, _STYLES.get(line.fate, "")),
             Text("\n".join(details)),
@@ -104,12 +106,12 @@ def _timeline(under: UnderFlag, width: int) -> Table:
     return table
 
 
-def _metrics(under: UnderFlag) -> Table:
+def _metrics(flag: UnderFlag) -> Table:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     table.add_column("metric")
     table.add_column("value", justify="right")
     table.add_column("from record")
-    for metric in under.metrics:
+    for metric in flag.metrics:
         style = "" if metric.value is not None else "dim" if metric.is_known else "cyan"
-        table.add_row(Text(safe(label(metric.name))), Text(metric_value(metric), style), numbers(under, metric))
+        table.add_row(Text(safe(label(metric.name))), Text(metric_value(metric), style), numbers(flag, metric))
     return table

@@ -28,20 +28,20 @@ def verify(
 ) -> None:
     """Audit the lake: join the topics again with separate code, and compare. Exits 1 if anything is wrong."""
     settings = load()
-    starts = dict(_start(settings, text) for text in start or ())
+    starts = dict(_parse_start(settings, text) for text in start or ())
     topics = None if lake_only else Topics(KafkaReader(settings), starts)
     with shown_progress("offsets") as progress:
-        audited = audit(open_storage(settings.lake), topics, partitions=partition or None, progress=progress)
+        report = audit(open_storage(settings.lake), topics, partitions=partition or None, progress=progress)
     if as_json:
-        say(json.dumps(audited.as_json()))
+        say(json.dumps(report.as_json()))
     else:
-        for line in audited.lines():
+        for line in report.lines():
             say(line)
-    if not audited.clean:
+    if not report.clean:
         raise typer.Exit(Exit.WRONG)
 
 
-def _start(settings: Settings, text: str) -> tuple[tuple[str, int], int]:
+def _parse_start(settings: Settings, text: str) -> tuple[tuple[str, int], int]:
     match = _START.fullmatch(text)
     if match is None or match[1] not in settings.topics:
         topics = ", ".join(settings.topics)

@@ -1,7 +1,9 @@
 """The Python API of the evidence pipeline, and the entry point of the command `evidence`.
 
-lake = evidence_pipeline.open_lake("s3://evidence/lake")
-lake.readout("support_answer_model_route").metrics
+    lake = evidence_pipeline.open_lake("s3://evidence/lake")
+    lake.readout("support_answer_model_route").metrics
+
+The API is implemented in `operations/results/api.py`, and the command starts in `launcher.py`.
 """
 
 from importlib import import_module

@@ -1,7 +1,7 @@
 """Starts the command `evidence`.
 
-The packages beside this one have common names. A service with a folder `contracts` of its own and `PYTHONPATH=.` would
-hide ours, so they are imported from here before anything else. PYTHONPATH and the current folder are searched last.
+Our top-level packages have common names. A service with its own `contracts` folder and `PYTHONPATH=.` would shadow our
+package, so all of our packages are imported first. PYTHONPATH and the current folder are searched last.
 """
 
 import os
@@ -25,11 +25,11 @@ def command() -> None:
 def _import_packages() -> None:
     """Import the packages from `ROOT`, and move PYTHONPATH and the current folder to the end of `sys.path`.
 
-    That directory is searched first for these packages alone: what else is installed here must not replace the standard
+    `ROOT` is searched first only for these packages, so that other packages installed there cannot shadow the standard
     library.
     """
-    foreign = {os.path.abspath(entry) for entry in ("", *os.environ.get("PYTHONPATH", "").split(os.pathsep))}  # noqa: PTH100 - as `site` does
-    path = sorted(sys.path, key=foreign.__contains__)
+    user_paths = {os.path.abspath(entry) for entry in ("", *os.environ.get("PYTHONPATH", "").split(os.pathsep))}  # noqa: PTH100 - as `site` does
+    path = sorted(sys.path, key=user_paths.__contains__)
     sys.path[:] = [ROOT, *path]
     for name in PACKAGES:
         import_module(name)

@@ -112,7 +112,7 @@ class OwnedPartitions:
     send: Callable[[OutgoingRecord], None]
     clock: Clock
     new_id: Callable[[], str]
-    """Returns a new writer ID, like `Checkpointer.new_id`."""
+    """Returns a new writer ID, like `CheckpointWriter.new_id`."""
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
     """By number."""
     known: bool = False

@@ -55,15 +55,15 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
 ) -> None:
     """Count dead letters by topic, reason, flag, variation and wrong field, except replayed and dismissed ones."""
     now = Clock().now()
-    chosen = _filter(reason, flag, at, since, until)
+    letter_filter = _build_filter(reason, flag, at, since, until)
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), "")
     settled = ledger.sent(lambda _: set(), settle=False) | ledger.dismissed
     reader = KafkaReader(settings)
-    letters = (letter for letter in _letters(settings, reader, chosen) if letter.origin not in settled)
+    letters = (letter for letter in _read_matching(settings, reader, letter_filter) if letter.origin not in settled)
     groups = output.count_letters(letters, now)
     table = output.groups_table(groups, now) if groups else None
-    _show(as_json, output.groups_json(groups), table, "no dead letters" if chosen == Filter() else _NO_MATCH)
+    _show(as_json, output.groups_json(groups), table, "no dead letters" if letter_filter == Filter() else _NO_MATCH)
     if not as_json and any(group.reason == "late" for group in groups):
         say("\nLate records need no replay: readouts count them.")
 
@@ -76,10 +76,10 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show one dead letter: its field errors, headers and value."""
-    chosen = Filter(origins=(at,))
+    letter_filter = Filter(origins=(at,))
     settings = load()
     reader = KafkaReader(settings)
-    letter = next(_letters(settings, reader, chosen), None)
+    letter = next(_read_matching(settings, reader, letter_filter), None)
     if letter is None:
         raise EvidenceError(f"there is no dead letter of {at}; list them with: evidence dlq ls")
     _show(as_json, output.letter_json(letter), output.letter_table(letter))
@@ -121,12 +121,12 @@ def replay(  # noqa: PLR0913, PLR0917
     Skips records that are still invalid, already in the lake, or deleted from it. Late records count without a replay.
     Exits 4 if some records still need a fix.
     """
-    chosen = replace(_filter(reason, flag, at, since, until), variations=variation or ())
+    letter_filter = replace(_build_filter(reason, flag, at, since, until), variations=variation or ())
     settings = load()
     contracts = known_flags(settings.flags, open_storage(settings.lake)).usable()
     correction = Correction.parse(assignments or (), shift, contracts, renames or ())
     reader = KafkaReader(settings)
-    session = Replay(settings, reader, partial(_letters, settings, reader, chosen), correction)
+    session = Replay(settings, reader, partial(_read_matching, settings, reader, letter_filter), correction)
 
     old_values: OldValues = {}
     if dry_run or correction.fields:
@@ -160,19 +160,19 @@ def dismiss(  # noqa: PLR0913, PLR0917
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count them.")] = False,
 ) -> None:
     """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
-    chosen = _filter(reason, flag, at, since, until)
-    if chosen == Filter():
+    letter_filter = _build_filter(reason, flag, at, since, until)
+    if letter_filter == Filter():
         raise SettingsError("choose dead letters with --reason, --flag, --at, --since or --until")
     settings = load()
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
     sent = ledger.sent(lambda since: find_replayed(reader, since), settle=not dry_run)
-    found = {letter.origin for letter in _letters(settings, reader, chosen)}
-    letters = found & ledger.dismissed if undo else found - sent - ledger.dismissed
+    matching = {letter.origin for letter in _read_matching(settings, reader, letter_filter)}
+    letters = matching & ledger.dismissed if undo else matching - sent - ledger.dismissed
     if letters and not dry_run:
         ledger.dismiss(letters, Clock().now(), undo=undo)
-    done = f"{'would be ' if dry_run else ''}{'listed again' if undo else 'dismissed'}"
-    say(f"{len(letters):,} dead letter{'' if len(letters) == 1 else 's'} {done}")
+    result = f"{'would be ' if dry_run else ''}{'listed again' if undo else 'dismissed'}"
+    say(f"{len(letters):,} dead letter{'' if len(letters) == 1 else 's'} {result}")
 
 
 @dlq_app.command("history")
@@ -184,26 +184,28 @@ def history(as_json: JsonOption = False) -> None:
     _show(as_json, output.history_json(ledger.entries), table, "nothing was replayed or dismissed")
 
 
-def _show(as_json: bool, data: object, table: Table | None, nothing: str = "") -> None:  # noqa: FBT001 - the option
+def _show(as_json: bool, data: object, table: Table | None, empty_message: str = "") -> None:  # noqa: FBT001 - the option
     if as_json:
         say(json.dumps(data))
     elif table is not None:
         print_table(table)
     else:
-        say(nothing)
+        say(empty_message)
 
 
-def _filter(
+def _build_filter(
     reasons: list[str] | None, flags: list[str] | None, at: list[str] | None, since: str | None, until: str | None
 ) -> Filter:
     now = Clock().now()
     return Filter(reasons or (), flags or (), at or (), parse_moment(since, now), parse_moment(until, now))
 
 
-def _letters(settings: Settings, reader: TopicReader, chosen: Filter) -> Iterator[DeadLetter]:
+def _read_matching(settings: Settings, reader: TopicReader, letter_filter: Filter) -> Iterator[DeadLetter]:
     former = [*former_topics(settings)]
     starts = None
-    if chosen.since is not None:  # letters are sent when a record is refused
-        starts = offsets_since(settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, chosen.since)
+    if letter_filter.since is not None:  # letters are sent when a record is refused
+        starts = offsets_since(
+            settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, letter_filter.since
+        )
     with shown_progress("letters") as progress:
-        yield from read_letters(reader, settings.topics, chosen, starts, progress, former=former)
+        yield from read_letters(reader, settings.topics, letter_filter, starts, progress, former=former)

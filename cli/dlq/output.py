@@ -1,4 +1,4 @@
-"""Dead letters as people and programs see them: counted, one in detail, and what was done with them."""
+"""Formats dead letters as tables and JSON: counts by group, a single letter, and the history of replays."""
 
 import base64
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,15 +18,19 @@ from operations.dead_letters.replay import LedgerAction, LedgerEntry
 from operations.dead_letters.session import OldValues
 
 SHOWN_CHARACTERS: Final = 4_000
-"""Of a value, key or header; `--json` has all of it."""
+"""The limit for showing a value, key or header. `--json` prints them in full."""
 
-_MOST_GROUPS: Final = 1_000  # records can hold any number of names; further ones are counted together
-_MOST_VALUES: Final = 10  # old values of a field
+_MAX_GROUPS: Final = 1_000  # records can hold any number of names; further ones are counted together
+_MAX_VALUES: Final = 10  # old values of a field
 _OTHERS: Final = "(others)"
 _IDS: Final = {"unitId": "unit ID", "eventId": "event ID"}
 _NO_ID: Final = frozenset({"null", '""'})  # as JSON
-_DONE: Final[Mapping[LedgerAction, str]] = {"replay": "replayed", "dismiss": "dismissed", "restore": "listed again"}
-_REASON: Final = max(map(len, REASONS))  # characters
+_ACTION_LABELS: Final[Mapping[LedgerAction, str]] = {
+    "replay": "replayed",
+    "dismiss": "dismissed",
+    "restore": "listed again",
+}
+_REASON_WIDTH: Final = max(map(len, REASONS))  # characters
 
 
 @dataclass(slots=True)
@@ -40,7 +44,7 @@ class LetterGroup:
     field: str | None = None
     letters: int = 0
     recent: int = 0
-    """Those of the last ten minutes; if there are any, records are still refused."""
+    """The letters of the last ten minutes. If there are any, records are still being refused."""
     first: int = 2**62
     last: int = 0
     example: str = ""
@@ -54,14 +58,16 @@ def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
     groups: dict[tuple[str, str, str | None, str | None, str | None], LetterGroup] = {}
     for letter in letters:
         key = letter.topic, letter.reason, letter.flag, letter.variation, wrong_field(letter.details)
-        if key not in groups and len(groups) >= _MOST_GROUPS:
+        if key not in groups and len(groups) >= _MAX_GROUPS:
             key = letter.topic, letter.reason, _OTHERS, _OTHERS, None
         group = groups.setdefault(key, LetterGroup(*key))
         group.letters += 1
         group.recent += letter.failed_at_us > now - 10 * MINUTE
         group.first = min(group.first, letter.failed_at_us)
         if letter.failed_at_us >= group.last:
-            group.last, group.example, group.message = letter.failed_at_us, letter.origin, letter.message
+            group.last = letter.failed_at_us
+            group.example = letter.origin
+            group.message = letter.message
     return sorted(groups.values(), key=lambda group: (-group.letters, group.topic, group.reason))
 
 
@@ -71,7 +77,7 @@ def groups_table(groups: Sequence[LetterGroup], now: int) -> Table:
     table.add_column(justify="right", no_wrap=True)
     table.add_column(overflow="fold")
     for group in groups:
-        names = (f"{group.reason:<{_REASON}}", group.flag or "no flag named", group.variation or "")
+        names = (f"{group.reason:<{_REASON_WIDTH}}", group.flag or "no flag named", group.variation or "")
         field = f"\nfield {safe(shortened(group.field, 40))}" if group.field else ""
         details = (
             f"newest {safe(group.example)} {duration(now - group.last, short=True)} ago, "
@@ -104,11 +110,16 @@ def groups_json(groups: Sequence[LetterGroup]) -> list[dict[str, Any]]:
 
 
 def letter_table(letter: DeadLetter) -> Table:
-    """Return one letter for a terminal, which no control character of the record reaches."""
+    """Format one dead letter for a terminal, with the record's control characters escaped."""
+    problem_rows = []
+    for problem in read_problems(letter.details):
+        path = ".".join(map(str, problem["loc"])) or "(value)"
+        problem_rows.append((f"  {path}", problem["msg"]))
+
     rows = [
         ("record", letter.origin),
         ("reason", f"{letter.reason}: {letter.message}"),
-        *((f"  {'.'.join(map(str, each['loc'])) or '(value)'}", each["msg"]) for each in read_problems(letter.details)),
+        *problem_rows,
         ("flag", letter.flag or "-"),
         ("variation", letter.variation or "-"),
         ("published", format_time(letter.timestamp_us)),
@@ -121,8 +132,8 @@ def letter_table(letter: DeadLetter) -> Table:
     for name, text in rows:
         table.add_row(Text(safe(name)), Text(shortened(safe(text), SHOWN_CHARACTERS)))
     record = [("header", safe(name) + ": ", value) for name, value in letter.original_headers]
-    for name, before, data in (("key", "", letter.key), *record, ("value", "", letter.value)):
-        table.add_row(name, Text(before + shortened(safe_bytes(data), SHOWN_CHARACTERS)))
+    for name, prefix, data in (("key", "", letter.key), *record, ("value", "", letter.value)):
+        table.add_row(name, Text(prefix + shortened(safe_bytes(data), SHOWN_CHARACTERS)))
     if letter.cut is not None:
         table.add_row("", f"the rest of its {letter.cut[0]:,} bytes was cut off", style="bold")
     return table
@@ -144,9 +155,9 @@ def letter_json(letter: DeadLetter) -> dict[str, Any]:
         "published_at": format_time(letter.timestamp_us),
         "replay_count": letter.replay_count,
         "truncated": letter.cut is not None,
-        "key": _value(letter.key),
-        "value": _value(letter.value),
-        "headers": [[name, _value(value)] for name, value in letter.original_headers],
+        "key": _bytes_to_json(letter.key),
+        "value": _bytes_to_json(letter.value),
+        "headers": [[name, _bytes_to_json(value)] for name, value in letter.original_headers],
     }
 
 
@@ -157,7 +168,7 @@ def old_values_table(old_values: OldValues, fields: Mapping[str, str]) -> Table:
     for title in ("field", "old value", "new value"):
         table.add_column(title)
     for name, counts in old_values.items():
-        rows = counts.most_common(_MOST_VALUES)
+        rows = counts.most_common(_MAX_VALUES)
         if len(counts) > len(rows):
             rows.append((_OTHERS, counts.total() - sum(count for _, count in rows)))
         for value, count in rows:
@@ -170,7 +181,7 @@ def old_values_json(old_values: OldValues) -> list[dict[str, Any]]:
     return [
         {"field": name, "value": msgspec.json.decode(value), "letters": count}
         for name, counts in old_values.items()
-        for value, count in counts.most_common(_MOST_GROUPS)
+        for value, count in counts.most_common(_MAX_GROUPS)
     ]
 
 
@@ -201,7 +212,7 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
         changes = [f"{old} renamed to {new}" for old, new in entry.changed.get("rename", {}).items()]
         changes += [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
         changes += [f"time {entry.changed['shift']}"] if "shift" in entry.changed else []
-        table.add_row(time, _DONE[entry.action], f"{entry.letters:,}", Text(safe(", ".join(changes))))
+        table.add_row(time, _ACTION_LABELS[entry.action], f"{entry.letters:,}", Text(safe(", ".join(changes))))
     return table
 
 
@@ -209,7 +220,7 @@ def history_json(entries: Iterable[LedgerEntry]) -> list[dict[str, Any]]:
     return [entry._asdict() | {"at": format_time(entry.at) if entry.at else None} for entry in entries]
 
 
-def _value(data: bytes | None) -> object:
+def _bytes_to_json(data: bytes | None) -> object:
     try:
         return None if data is None else data.decode()
     except UnicodeDecodeError:

@@ -48,7 +48,7 @@ def answer(settings: Settings, sql: str, form: Form = "text", width: int | None 
     while True:
         printed = False
         try:
-            for piece in _answer(settings, sql, form, width):
+            for piece in _run_once(settings, sql, form, width):
                 printed = True
                 yield piece
         except FilesReplaced as error:
@@ -59,7 +59,7 @@ def answer(settings: Settings, sql: str, form: Form = "text", width: int | None 
             return
 
 
-def _answer(settings: Settings, sql: str, form: Form, width: int | None) -> Iterator[str]:
+def _run_once(settings: Settings, sql: str, form: Form, width: int | None) -> Iterator[str]:
     with closing(connect(settings.lake)) as connection:
         try:
             lock(connection)
@@ -70,7 +70,7 @@ def _answer(settings: Settings, sql: str, form: Form, width: int | None) -> Iter
                 yield first
                 yield from pieces
             elif form == "text":
-                yield _no_rows(connection, settings)
+                yield _explain_no_rows(connection, settings)
             for problem in problems(connection):
                 typer.echo(f"evidence: {safe(problem)}; metrics that read it are NULL", err=True)
         except duckdb.CatalogException as error:
@@ -80,16 +80,16 @@ def _answer(settings: Settings, sql: str, form: Form, width: int | None) -> Iter
             raise explained(settings.lake, error) from None
 
 
-def _no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:
+def _explain_no_rows(connection: duckdb.DuckDBPyConnection, settings: Settings) -> str:
     """Say that there are no rows and, in a lake without facts, when the first will come."""
     if connection.sql("FROM facts LIMIT 1").fetchall():
         return "0 rows"
-    opened = connection.sql(
+    first_exposures = connection.sql(
         "SELECT text, epoch_us(min(event_time)) FROM exposures_open JOIN source.contracts USING (contract_version) "
         "GROUP BY text"
     ).fetchall()
-    if not opened:
+    if not first_exposures:
         return "0 rows; there are no facts yet, nor exposures: see evidence status"
-    ends = min(exposed + load_contract(text, "").window_us for text, exposed in opened)
-    closes = ends + settings.allowed_lateness + settings.out_of_orderness
+    first_window_end = min(exposed + load_contract(text, "").window_us for text, exposed in first_exposures)
+    closes = first_window_end + settings.allowed_lateness + settings.out_of_orderness
     return f"0 rows; there are no facts yet, the first metric window closes at about {format_time(closes)[:16]}Z"

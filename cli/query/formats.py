@@ -18,14 +18,14 @@ Form = Literal["text", "csv", "json"]
 
 SHOWN_ROWS: Final = 1_000  # rows that a terminal gets, and rows that decide how wide the columns of a table are
 NARROW_ROWS: Final = 20
-"""Rows that are printed a column a line where the terminal is too narrow for them; more would be hard to read."""
+"""Up to this many rows are printed vertically, one column per line, if the terminal is too narrow for a table."""
 
 _GAP: Final = "  "
 _NESTED: Final = re.compile(r"MAP|STRUCT|.*\]$")
 _NUMBER: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|DOUBLE|FLOAT|DECIMAL.*")
 
 _FORMULA: Final = "^[=+@\t\r\n\uff1d\uff0b\uff0d\uff20-]"
-"""How text begins that a spreadsheet computes; in Japanese ones also with =, +, - and @ in full width."""
+"""Matches text that a spreadsheet treats as a formula. Japanese spreadsheets also accept full-width =, +, - and @."""
 
 
 def formatted(relation: duckdb.DuckDBPyRelation, form: Form, width: int | None) -> Iterator[str]:
@@ -36,37 +36,39 @@ def formatted(relation: duckdb.DuckDBPyRelation, form: Form, width: int | None) 
     """
     match form:
         case "text":
-            return _table(relation, width)
+            return _format_table(relation, width)
         case "csv":
-            pieces = _csv(relation)
+            pieces = _format_csv(relation)
         case "json":
-            pieces = _json(relation)
+            pieces = _format_json(relation)
     return pieces if width is None else ("\n".join(map(safe, piece.split("\n"))) for piece in pieces)
 
 
-def _table(relation: duckdb.DuckDBPyRelation, width: int | None) -> Iterator[str]:
+def _format_table(relation: duckdb.DuckDBPyRelation, width: int | None) -> Iterator[str]:
     names = [*map(safe, relation.columns)]
-    reader = _reader(relation, [f"coalesce(#{n}::VARCHAR, 'NULL')" for n in range(1, len(names) + 1)])
+    reader = _open_reader(relation, [f"coalesce(#{n}::VARCHAR, 'NULL')" for n in range(1, len(names) + 1)])
     rows = (row for batch in reader for row in zip(*(column.to_pylist() for column in batch.columns), strict=True))
-    first = [*islice(rows, SHOWN_ROWS)]
-    if not first:
+    first_rows = [*islice(rows, SHOWN_ROWS)]
+    if not first_rows:
         return
-    widths = [max(len(safe(cell)) for cell in column) for column in zip(names, *first, strict=True)]
+    widths = [max(len(safe(cell)) for cell in column) for column in zip(names, *first_rows, strict=True)]
     too_wide = width is not None and sum(widths) + len(_GAP) * (len(widths) - 1) > width
-    if len(first) <= NARROW_ROWS and (too_wide or any("\n" in cell for row in first for cell in row)):
-        yield from _a_column_a_line(names, first)
+    if len(first_rows) <= NARROW_ROWS and (too_wide or any("\n" in cell for row in first_rows for cell in row)):
+        yield from _format_vertically(names, first_rows)
         return
-    numbers = [_NUMBER.fullmatch(str(kind)) is not None for kind in relation.types]
-    for row in chain([names, ["─" * each for each in widths]], first, rows if width is None else ()):
-        cells = zip(map(safe, row), widths, numbers, strict=True)
-        line = _GAP.join(cell.rjust(wide) if number else cell.ljust(wide) for cell, wide, number in cells).rstrip()
+    is_numeric = [_NUMBER.fullmatch(str(kind)) is not None for kind in relation.types]
+    for row in chain([names, ["─" * length for length in widths]], first_rows, rows if width is None else ()):
+        cells = zip(map(safe, row), widths, is_numeric, strict=True)
+        line = _GAP.join(
+            cell.rjust(length) if number else cell.ljust(length) for cell, length, number in cells
+        ).rstrip()
         yield line if width is None else shortened(line, width)
     if width is not None and next(rows, None) is not None:
         yield f"the first {SHOWN_ROWS:,} rows; for all of them add --csv or --json, or write to a file"
 
 
-def _a_column_a_line(names: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Yield the rows below each other, an empty line between them; texts of several lines as they are."""
+def _format_vertically(names: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    """Yield one line per column, with a blank line between rows. Values keep their line breaks."""
     widest = max(map(len, names))
     indent = "\n" + " " * (widest + len(_GAP))
     for number, row in enumerate(rows):
@@ -77,13 +79,13 @@ def _a_column_a_line(names: Sequence[str], rows: Sequence[Sequence[str]]) -> Ite
             yield f"{name:>{widest}}{_GAP}{indent.join(lines)}"
 
 
-def _csv(relation: duckdb.DuckDBPyRelation) -> Iterator[str]:
+def _format_csv(relation: duckdb.DuckDBPyRelation) -> Iterator[str]:
     """Yield the header and the rows. NULL is an empty field, an empty text is `""`, lists and maps are JSON.
 
     Text that a spreadsheet would take for a formula begins with `'`: anyone may have published it.
     """
     names = [re.sub(_FORMULA, r"'\g<0>", name) for name in relation.columns]
-    reader = _reader(relation, [_csv_value(n, str(kind)) for n, kind in enumerate(relation.types, 1)])
+    reader = _open_reader(relation, [_csv_value(n, str(kind)) for n, kind in enumerate(relation.types, 1)])
     for number, batch in enumerate(chain([reader.schema.empty_table()], reader)):
         table = pa.table(batch).rename_columns(names)
         buffer = BytesIO()
@@ -99,10 +101,10 @@ def _csv_value(number: int, kind: str) -> str:
     return f"regexp_replace(#{number}::VARCHAR, {literal(_FORMULA)}, '''\\0')"
 
 
-def _json(relation: duckdb.DuckDBPyRelation) -> Iterator[str]:
-    """Yield an object a line. JSON has no infinity and no NaN: both become null."""
-    fields = ", ".join(f"{literal(name)}, #{n}" for n, name in enumerate(_distinct(relation.columns), 1))
-    for batch in _reader(relation, [f"json_object({fields})::VARCHAR"]):
+def _format_json(relation: duckdb.DuckDBPyRelation) -> Iterator[str]:
+    """Yield one JSON object per row. Infinity and NaN become null, because JSON has neither."""
+    fields = ", ".join(f"{literal(name)}, #{n}" for n, name in enumerate(_unique_names(relation.columns), 1))
+    for batch in _open_reader(relation, [f"json_object({fields})::VARCHAR"]):
         for row in batch.column(0).to_pylist():
             if "NaN" in row or "Infinity" in row:
                 yield json.dumps(json.loads(row, parse_constant=lambda _: None), separators=(",", ":"))
@@ -110,18 +112,18 @@ def _json(relation: duckdb.DuckDBPyRelation) -> Iterator[str]:
                 yield row
 
 
-def _distinct(columns: Sequence[str]) -> Iterator[str]:
+def _unique_names(columns: Sequence[str]) -> Iterator[str]:
     """Yield names for the columns: a second `a` is called `a_1`, as DuckDB calls it in a table."""
     taken = set(columns)
     for number, column in enumerate(columns):
         name = column
         if column in columns[:number]:
-            name = next(twin for n in range(1, len(columns) + 1) if (twin := f"{column}_{n}") not in taken)
+            name = next(candidate for n in range(1, len(columns) + 1) if (candidate := f"{column}_{n}") not in taken)
         taken.add(name)
         yield name
 
 
-def _reader(relation: duckdb.DuckDBPyRelation, expressions: Sequence[str]) -> pa.RecordBatchReader:
+def _open_reader(relation: duckdb.DuckDBPyRelation, expressions: Sequence[str]) -> pa.RecordBatchReader:
     """Run the statement for these expressions over its columns, of which `#1` is the first."""
     columns = ", ".join(f"{expression} AS c{number}" for number, expression in enumerate(expressions))
     return relation.project(columns).to_arrow_reader(SHOWN_ROWS)

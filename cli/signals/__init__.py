@@ -1,1 +1,1 @@
-"""`evidence signals` and `evidence backtest`: the signals of rollback rules, and those that they would have raised."""
+"""`evidence signals` and `evidence backtest`. `cli.py` has the commands, and `terminal.py` formats their output."""

@@ -41,20 +41,20 @@ def signals(
     lake = settings.lake
     storage = open_storage(lake)
     read_lake(storage)
-    found = SignalStore(storage).all()[::-1]
+    newest_first = SignalStore(storage).all()[::-1]
     if signal is None:
         if as_json:
-            for each in found:
-                say(each.to_bytes().decode())
+            for stored_signal in newest_first:
+                say(stored_signal.to_bytes().decode())
         else:
-            print_table(terminal.listed(found, _now()))
+            print_table(terminal.listed(newest_first, _now()))
         return
-    chosen = _chosen(found, signal)
-    about = explanation(lake, chosen)
+    selected = _find_by_prefix(newest_first, signal)
+    details = explanation(lake, selected)
     if as_json:
-        say(json.dumps(about, ensure_ascii=False))
+        say(json.dumps(details, ensure_ascii=False))
     else:
-        print_table(terminal.explained(about, _now(), settings.trace_url))
+        print_table(terminal.explained(details, _now(), settings.trace_url))
 
 
 def acknowledge(
@@ -70,16 +70,16 @@ def acknowledge(
     storage = open_storage(load().lake)
     read_lake(storage)
     store = SignalStore(storage)
-    chosen = _chosen(store.all(), signal)
-    if chosen.id not in store.reviews(chosen.flag_key):
-        reason = "it ended before the upgrade to 0.2.0" if chosen.kind == "severe_issue" else "it ends with its harm"
-        say(f"Signal {chosen.id} needs no acknowledgement: {reason}.")
+    selected = _find_by_prefix(store.all(), signal)
+    if selected.id not in store.reviews(selected.flag_key):
+        reason = "it ended before the upgrade to 0.2.0" if selected.kind == "severe_issue" else "it ends with its harm"
+        say(f"Signal {selected.id} needs no acknowledgement: {reason}.")
         return
 
     user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
-    store.acknowledge(chosen, Acknowledgement(time=_now(), why=safe(why.strip()), by=user))
-    say(f"Acknowledged {chosen.id}: {safe(chosen.summary)}.")
-    if chosen.ended is None:
+    store.acknowledge(selected, Acknowledgement(time=_now(), why=safe(why.strip()), by=user))
+    say(f"Acknowledged {selected.id}: {safe(selected.summary)}.")
+    if selected.ended is None:
         say("The signal stays open until 30 minutes after the last report. A later report needs a new acknowledgement.")
 
 
@@ -97,36 +97,36 @@ def backtest(
     settings = load()
     now = _now()
     latest = latest_contract(settings.lake, flag)
-    contract = _own_file(settings.flags, flag) or latest
+    contract = _local_contract(settings.flags, flag) or latest
     detectors = detectors_of(contract)
     if not detectors:
         raise EvidenceError(f"{flag} has no rollback rules; add experiment.rollbackWhen to {contract.file}")
     history = read_history(settings.lake, detectors, latest.version, parse_moment(since, now) or 0, now)
     if not history.events:
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
-    found = backtested(detectors, history)
+    report = backtested(detectors, history)
     if html is not None:
         from readout.web.backtest import page  # noqa: PLC0415
 
-        write(html, page(found))
+        write(html, page(report))
     if as_json:
-        say(json.dumps(found, ensure_ascii=False))
+        say(json.dumps(report, ensure_ascii=False))
     else:
-        print_table(terminal.backtested(found))
+        print_table(terminal.backtested(report))
 
 
 def _now() -> int:
     return time.time_ns() // 1_000
 
 
-def _chosen(signals: Sequence[Signal], digits: str) -> Signal:
-    found = [each for each in signals if each.id.startswith(digits)]
-    if len(found) != 1:
-        what = "there is no signal" if not found else f"{len(found)} signals begin with"
-        raise EvidenceError(f"{what} {digits}; see: evidence signals")
-    return found[0]
+def _find_by_prefix(signals: Sequence[Signal], id_prefix: str) -> Signal:
+    matches = [signal for signal in signals if signal.id.startswith(id_prefix)]
+    if len(matches) != 1:
+        problem = "there is no signal" if not matches else f"{len(matches)} signals begin with"
+        raise EvidenceError(f"{problem} {id_prefix}; see: evidence signals")
+    return matches[0]
 
 
-def _own_file(flags: Path, flag_key: str) -> Contract | None:
+def _local_contract(flags: Path, flag_key: str) -> Contract | None:
     """Return the contract in the directory of flag files; None if there is none for the flag."""
     return flag_files(flags).usable().flags.get(flag_key) if flags.is_dir() else None

@@ -20,32 +20,31 @@ from signals.backtest import Json
 from signals.signal import Signal
 
 _WIDTH: Final = 80  # columns of a chart
-_NAMES: Final = 40  # columns for the names of rules
+_NAME_WIDTH: Final = 40  # columns for the names of rules
 _HEIGHT: Final = 6  # lines
-_MOST: Final = 30
-"""Signals or incidents that are listed."""
-_MARGIN: Final = 9  # columns to the left of it, at least
+_MAX_LISTED: Final = 30
+_MIN_CHART_MARGIN: Final = 9  # columns for the labels on the left
 _BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 _EIGHTHS: Final = 8
 
 
 def listed(signals: Sequence[Signal], now: int) -> RenderableType:
-    """Return a table of signals, those first whose harm continues; `now` is µs."""
+    """Return a table of signals, open signals first. `now` is in µs."""
     if not signals:
         return Text("No signals. How close the rules of a flag come: evidence backtest FLAG")
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     for name in ("id", "since (UTC)", "until", "flag", "what happened"):
         table.add_column(name, no_wrap=name != "what happened")
-    for each in sorted(signals, key=lambda signal: signal.is_open(now), reverse=True)[:_MOST]:
-        style = "dim" if not each.is_open(now) else "bold red" if each.severity == "severe" else "yellow"
+    for signal in sorted(signals, key=lambda signal: signal.is_open(now), reverse=True)[:_MAX_LISTED]:
+        style = "dim" if not signal.is_open(now) else "bold red" if signal.severity == "severe" else "yellow"
         table.add_row(
-            Text(each.id[:8], style),
-            words.moment(format_time(each.time)),
-            Text(words.until(each.model_dump(mode="json", by_alias=True), now), style),
-            Text(safe(each.flag_key)),
-            Text(safe(each.summary)),
+            Text(signal.id[:8], style),
+            words.moment(format_time(signal.time)),
+            Text(words.until(signal.model_dump(mode="json", by_alias=True), now), style),
+            Text(safe(signal.flag_key)),
+            Text(safe(signal.summary)),
         )
-    more = len(signals) - _MOST
+    more = len(signals) - _MAX_LISTED
     note = f"\n{more:,} older ones: evidence signals --json" if more > 0 else "\nMore about one: evidence signals ID"
     return Group(table, Text(note, "dim"))
 
@@ -55,8 +54,9 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
 
     `trace_url` is the pattern for the address of a trace.
     """
-    signal, rule = explanation["signal"], explanation["rule"]
-    about = Text.assemble(
+    signal = explanation["signal"]
+    rule = explanation["rule"]
+    header = Text.assemble(
         (safe(signal["flagKey"]), "bold"),
         f"  {safe(signal['rule'])}, {words.moment(signal['time'])} UTC, ",
         (words.until(signal, now), "" if signal["ended"] else "bold red"),
@@ -65,7 +65,7 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
         "\n",
     )
     if "unread" in signal["evidence"]["numbers"]:  # the pipeline stands still, not the variation
-        return Group(about, Text("What is stuck, and how to fix it: evidence status"))
+        return Group(header, Text("What is stuck, and how to fix it: evidence status"))
     action = signal["action"]
     rows = {
         "The others": words.others(rule, signal) if rule else None,
@@ -78,25 +78,25 @@ def explained(explanation: Json, now: int, trace_url: str | None = None) -> Rend
     for name, text in rows.items():
         if text:
             table.add_row(Text(name, "dim"), Text(safe(text)))
-    parts: list[RenderableType] = [about]
+    parts: list[RenderableType] = [header]
     if rule and rule["measure"] != "events":
         parts.append(_chart(rule, signal))
     parts.append(table)
     if explanation["incidents"]:
         parts += _incidents(explanation["incidents"], trace_url)
-    for number, each in enumerate(() if explanation["incidents"] else explanation["traces"]):
+    for number, trace in enumerate(() if explanation["incidents"] else explanation["traces"]):
         head = "" if number else "\nTraces of affected units\n"
-        address = safe(address_of(each["trace_id"], trace_url))
-        parts.append(Text.assemble((head, "bold"), address, (f"  {safe(each['unit_id'])}", "dim"), no_wrap=True))
+        address = safe(address_of(trace["trace_id"], trace_url))
+        parts.append(Text.assemble((head, "bold"), address, (f"  {safe(trace['unit_id'])}", "dim"), no_wrap=True))
     if explanation["query"]:
-        typed = re.sub(r'([\\"$`])', r"\\\1", explanation["query"])  # for a shell
-        parts.append(Text(f'\nSee it: evidence query "\n{typed}"', "dim"))
+        escaped = re.sub(r'([\\"$`])', r"\\\1", explanation["query"])  # for a shell
+        parts.append(Text(f'\nSee it: evidence query "\n{escaped}"', "dim"))
     return Group(*parts)
 
 
 def _incidents(incidents: Json, trace_url: str | None) -> Iterator[RenderableType]:
     yield Text(f"\n{words.incidents(incidents)}", "bold red")
-    shown = incidents["first"][:_MOST]
+    shown = incidents["first"][:_MAX_LISTED]
     width = max(len(safe(report["unit_id"])) for report in shown)
     for report in shown:
         trace = address_of(report["trace_id"], trace_url) if report["trace_id"] else ""
@@ -107,7 +107,7 @@ def _incidents(incidents: Json, trace_url: str | None) -> Iterator[RenderableTyp
 
 
 def backtested(backtest: Json) -> RenderableType:
-    """Return what each rule would have done, and a chart of those that would have fired."""
+    """Show what each rule would have done, with a chart for each rule that would have fired."""
     span = f"{words.moment(backtest['from'])} to {words.moment(backtest['until'])} UTC"
     head = Text.assemble(
         (backtest["flag_key"], "bold"),
@@ -119,7 +119,7 @@ def backtested(backtest: Json) -> RenderableType:
 
 def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    table.add_column(max_width=_NAMES)
+    table.add_column(max_width=_NAME_WIDTH)
     for name in ("would have fired", "reached", "strictest quiet threshold"):
         table.add_column(name)
     for rule in rules:
@@ -133,7 +133,7 @@ def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
     for rule in rules:
         if rule["fired"]:
             variation = rule["reached"]["variation"]
-            signal = next((each for each in rule["fired"] if each["variation"] == variation), rule["fired"][0])
+            signal = next((fired for fired in rule["fired"] if fired["variation"] == variation), rule["fired"][0])
             yield Text(signal["summary"])
             yield _chart(rule, signal)
         elif not words.could_fire(rule):
@@ -142,35 +142,40 @@ def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
 
 def _chart(rule: Json, signal: Json) -> Text:
     """Draw what a rule measured of the signal's variation: bars, red beyond the bound, and arrows where it fired."""
-    whose = signal["variation"], signal["segment"]
-    found = [curve["points"] for curve in rule["curves"] if (curve["variation"], curve["segment"]) == whose]
-    if not found:  # the flag file has changed since
+    scope = signal["variation"], signal["segment"]
+    curves = [curve["points"] for curve in rule["curves"] if (curve["variation"], curve["segment"]) == scope]
+    if not curves:  # the flag file has changed since
         return Text()
-    points = found[0]
-    edges = [place * len(points) // _WIDTH for place in range(_WIDTH + 1)]
+    points = curves[0]
+    edges = [column * len(points) // _WIDTH for column in range(_WIDTH + 1)]
     worst = min if rule["worse"] == "below" else max
-    columns = [
-        worst(point["value"] or 0 for point in points[begin : max(end, begin + 1)]) for begin, end in pairwise(edges)
-    ]
-    limit, measure = rule["limit"], rule["measure"]
+    values = [point["value"] or 0 for point in points]
+    columns = [worst(values[begin : max(end, begin + 1)]) for begin, end in pairwise(edges)]
+
+    limit = rule["limit"]
+    measure = rule["measure"]
     scale = _HEIGHT * _EIGHTHS / (max(limit * 1.5, *columns) or 1)
-    of_bound = int(limit * scale) // _EIGHTHS
-    labels = {_HEIGHT - 1: amount(_HEIGHT * _EIGHTHS / scale, measure), of_bound: amount(limit, measure)}
-    margin = max(_MARGIN, *map(len, labels.values()))
-    drawn = Text(f"{rule['title']}\n", "bold")
+    threshold_line = int(limit * scale) // _EIGHTHS
+    labels = {_HEIGHT - 1: amount(_HEIGHT * _EIGHTHS / scale, measure), threshold_line: amount(limit, measure)}
+    margin = max(_MIN_CHART_MARGIN, *map(len, labels.values()))
+
+    chart = Text(f"{rule['title']}\n", "bold")
     for line in reversed(range(_HEIGHT)):
-        drawn.append(f"{labels.get(line, ''):>{margin}} ", "dim")
+        chart.append(f"{labels.get(line, ''):>{margin}} ", "dim")
         for value in columns:
             block = _BLOCKS[min(max(round(value * scale) - line * _EIGHTHS, 0), _EIGHTHS)]
-            is_line = block == " " and line == of_bound
-            drawn.append(
-                "┄" if is_line else block, "dim" if is_line else "red" if worst(value, limit) != limit else "cyan"
-            )
-        drawn.append("\n")
-    times = [each["time"] for each in rule["fired"] if (each["variation"], each["segment"]) == whose]
+            if block == " " and line == threshold_line:
+                chart.append("┄", "dim")
+            else:
+                is_beyond_limit = worst(value, limit) != limit
+                chart.append(block, "red" if is_beyond_limit else "cyan")
+        chart.append("\n")
+
+    times = [fired["time"] for fired in rule["fired"] if (fired["variation"], fired["segment"]) == scope]
     ends = [points[max(end, 1) - 1]["at"] for end in edges[1:]]
-    arrows = {next((place for place, end in enumerate(ends) if end >= time), _WIDTH - 1) for time in times}
-    drawn.append(f"{'':{margin}} {''.join('▲' if place in arrows else ' ' for place in range(_WIDTH))}\n", "red")
-    begin, end = words.moment(points[0]["at"]), words.moment(points[-1]["at"])
-    drawn.append(f"{'':{margin}} {begin}{end:>{_WIDTH - len(begin)}}\n", "dim")
-    return drawn
+    arrows = {next((column for column, end in enumerate(ends) if end >= time), _WIDTH - 1) for time in times}
+    chart.append(f"{'':{margin}} {''.join('▲' if column in arrows else ' ' for column in range(_WIDTH))}\n", "red")
+    begin = words.moment(points[0]["at"])
+    end = words.moment(points[-1]["at"])
+    chart.append(f"{'':{margin}} {begin}{end:>{_WIDTH - len(begin)}}\n", "dim")
+    return chart

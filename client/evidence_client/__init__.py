@@ -5,7 +5,8 @@
         response = run.answered(openai.chat.completions.create(model=model, messages=messages))
     run.outcome("support_conversation_outcome", {"resolvedWithoutEscalation": True})
 
-`evidence_client.openfeature` and `evidence_client.growthbook` create assignments from the decisions of these flags.
+Start at `evidence.py` and `run.py`. The modules `openfeature`, `growthbook`, `optimizely` and `statsig` create
+assignments from the decisions of these flag SDKs.
 """
 
 from evidence_client.assignments import Assignment, Assignments, Route

@@ -8,7 +8,7 @@ from typing import Any, Final
 from evidence_client.recent import Recent
 
 DAY_S: Final = 86_400.0
-_WIRE = {"model_route": "modelRoute", "prompt_version": "promptVersion", "retrieval_profile": "retrievalProfile"}
+_WIRE_NAMES = {"model_route": "modelRoute", "prompt_version": "promptVersion", "retrieval_profile": "retrievalProfile"}
 
 
 @dataclass(frozen=True)
@@ -29,8 +29,8 @@ class Route:
             return cls(model_route=value)
         if not isinstance(value, Mapping):
             return cls()
-        parts = {ours: value.get(wire) for ours, wire in _WIRE.items()}
-        return cls(**{ours: part for ours, part in parts.items() if isinstance(part, str)})
+        parts = {name: value.get(wire_name) for name, wire_name in _WIRE_NAMES.items()}
+        return cls(**{name: part for name, part in parts.items() if isinstance(part, str)})
 
 
 @dataclass(frozen=True)
@@ -76,16 +76,16 @@ NamesOfVariations = Mapping[str, str | Mapping[str, str]]
 
 
 class Variations:
-    """The names that variations have in the flag files, by those that a flag service gives them."""
+    """Translates a flag service's names of variations to the names in the flag files."""
 
     def __init__(self, names: NamesOfVariations | None) -> None:
-        """Map names of the service, or by flag key the names of one flag; other names stay as they are."""
+        """Take one mapping for all flags, or a mapping per flag key. Names without an entry stay unchanged."""
         self._names = dict(names or {})
 
     def name(self, flag: str, variant: str) -> str:
         """Return the name of the flag's variation in its flag file."""
-        of_flag = self._names.get(flag)
-        name = (of_flag if isinstance(of_flag, Mapping) else self._names).get(variant)
+        flag_names = self._names.get(flag)
+        name = (flag_names if isinstance(flag_names, Mapping) else self._names).get(variant)
         return name if isinstance(name, str) else variant
 
 
@@ -105,7 +105,7 @@ class Assignments:
         most: int = 100_000,
         ttl_s: float = DAY_S,
     ) -> None:
-        """Remember the assignments of these flags: by flag key, what a unit is (conversation, user, account, ...).
+        """Remember the assignments of `flags`, which maps each flag key to its kind of unit, such as "user".
 
         Name only flags that have a flag file. For a GrowthBook experiment without a feature, use its own key.
         `attributes` names the texts of the evaluation context that events contain, and `segments` its list of the
@@ -114,7 +114,8 @@ class Assignments:
         deleted.
         """
         self.flags = dict(flags)
-        self._attributes, self._segments = tuple(attributes), segments
+        self._attributes = tuple(attributes)
+        self._segments = segments
         self._last: Recent[tuple[str, str], tuple[Assignment, bool]] = Recent(most, ttl_s)  # and if it is valid
 
     def of(self, flag: str, unit_id: str) -> Assignment | None:
@@ -124,8 +125,8 @@ class Assignments:
 
     def all_of(self, unit_id: str) -> list[Assignment]:
         """Return the last assignment of the unit by each flag, even if a later evaluation decided nothing."""
-        found = [self._last.get((flag, unit_id)) for flag in self.flags]
-        return [last[0] for last in found if last is not None]
+        entries = [self._last.get((flag, unit_id)) for flag in self.flags]
+        return [entry[0] for entry in entries if entry is not None]
 
     def remember(  # noqa: PLR0913  # the result of an evaluation
         self,
@@ -140,13 +141,14 @@ class Assignments:
     ) -> Assignment:
         """Store and return the assignment of an evaluation; the flag must be one of `flags`."""
         segments: Any = context.get(self._segments, ()) if self._segments else ()
+        attributes = {name: text for name in self._attributes if isinstance(text := context.get(name), str)}
         assignment = Assignment(
             flag_key=None if is_experiment else flag,
             experiment_key=flag if is_experiment else None,
             unit_id=unit_id,
             variation=variation,
             assignment_unit=self.flags[flag],
-            attributes={name: text for name in self._attributes if isinstance(text := context.get(name), str)},
+            attributes=attributes,
             segments=tuple(segments) if isinstance(segments, list) else segments,
             reason=reason,
             promised=Route.promised_by(value),
@@ -156,6 +158,6 @@ class Assignments:
 
     def decided_nothing(self, flag: str, unit_id: str) -> None:
         """Hide the unit's assignment by the flag from runs: its last evaluation decided nothing."""
-        last = self._last.get((flag, unit_id))
-        if last is not None:
-            self._last.put((flag, unit_id), (last[0], False))
+        entry = self._last.get((flag, unit_id))
+        if entry is not None:
+            self._last.put((flag, unit_id), (entry[0], False))

@@ -17,7 +17,7 @@ CACHE: Final = "cache"
 
 @dataclass
 class Call:
-    """The state of one block. It outlives the block if a stream is read afterwards."""
+    """The state of one `with` block of a run. It outlives the block if a stream is read afterwards."""
 
     began_at: float
     """Seconds since the epoch."""
@@ -26,12 +26,12 @@ class Call:
     reported: Route | None = None
     """The route that the service stated last."""
     names_model: bool = False
-    """Whether its model takes precedence over the one in the answer."""
+    """Whether the reported route's model takes precedence over the model in the answer."""
     fallback_used: bool = False
     readers: list[Reader] = field(default_factory=list)
-    """Of all model calls, including helpers."""
+    """The readers of all model calls, including helper calls."""
     steps: list[Reader] = field(default_factory=list)
-    """Those of them that are no helpers."""
+    """The readers of the calls that are not helper calls."""
     answer_reader: Reader | None = None
     is_cached: bool = False
     stated_settings: dict[str, str] = field(default_factory=dict)
@@ -66,12 +66,12 @@ class Call:
 
     def add_answer(self, response: object, stated: Route, promised: Route) -> Reader:
         """Return the reader that a response belongs to: chunks and the final message of a stream count once."""
-        known = self.reported or promised
+        previous = self.reported or promised
         self.names_model = False
         self.reported = Route(
-            known.model_route or NOT_USED,
-            stated.prompt_version or known.prompt_version,
-            stated.retrieval_profile or known.retrieval_profile,
+            previous.model_route or NOT_USED,
+            stated.prompt_version or previous.prompt_version,
+            stated.retrieval_profile or previous.retrieval_profile,
         )
 
         if self.answer_reader is None or not self.answer_reader.is_continued_by(response):
@@ -119,21 +119,27 @@ class Call:
         return self.reported
 
     def settings(self, route: Route) -> dict[str, str]:
-        """Return the settings of the exposure: those that were stated, and the models that its route does not name."""
+        """Return the exposure's settings: the stated settings, plus any models that ran but are not in its route."""
         helpers = [reader for reader in self.readers if reader not in self.steps]
-        further = {"stepModels": [] if self.names_model else _models(self.steps), "helperModels": _models(helpers)}
+        models_by_setting = {
+            "stepModels": [] if self.names_model else _models(self.steps),
+            "helperModels": _models(helpers),
+        }
         settings = dict(self.stated_settings)
-        for name, models in further.items():
-            if others := sorted(set(models) - {route.model_route}):
-                settings[name] = ",".join(others)
+        for name, models in models_by_setting.items():
+            if other_models := sorted(set(models) - {route.model_route}):
+                settings[name] = ",".join(other_models)
         return settings
 
     def _stray_model(self, promised: Route) -> str | None:
-        """Return another model that answered a step, if the assigned one gave the answer and would hide it."""
+        """Return an unassigned model that answered an earlier step, if the assigned model gave the final answer.
+
+        The exposure would otherwise hide that model.
+        """
         models = _models(self.steps)
-        if len(set(models)) <= 1 or not _is_named(models[-1], promised.model_route):
+        if len(set(models)) <= 1 or not _is_same_model(models[-1], promised.model_route):
             return None
-        return next((model for model in models if not _is_named(model, promised.model_route)), None)
+        return next((model for model in models if not _is_same_model(model, promised.model_route)), None)
 
     def measure(self, prices: Prices | None) -> dict[str, float | None]:
         """Return the metrics of the call. A total is unknown if one of its parts is."""
@@ -179,7 +185,7 @@ def _models(readers: list[Reader]) -> list[str]:
     return [model for reply in replies for model in (*reply.earlier_models, reply.usage.model) if model]
 
 
-def _is_named(model: str, assigned: str | None) -> bool:
+def _is_same_model(model: str, assigned: str | None) -> bool:
     """Return whether a response names the assigned model, perhaps with a provider or a date."""
     name = re.escape((assigned or "").rpartition("/")[2])
     return re.fullmatch(rf"(.*/)?{name}([-@][0-9-]{{3,}})?", model) is not None

@@ -1,7 +1,7 @@
 """Builds the three kinds of event and checks them against the evidence contract.
 
 The rules are those of the pipeline, so it accepts what is built here. Types are strict (no number in a string, no NaN),
-lengths count characters, times have a zone. `Invalid` names the field and the error, never the value.
+lengths count characters, times have a zone. `InvalidEvent` names the field and the error, never the value.
 """
 
 import json
@@ -60,69 +60,69 @@ class Message:
 def exposure(  # noqa: PLR0913  # the fields of an exposure
     assignment: Assignment, event: object, route: Route, *, fallback_used: bool, failed: bool, cancelled: bool = False
 ) -> Body:
-    """Return the body of an exposure; `route` is what really ran. Raises Invalid.
+    """Return the body of an exposure; `route` is what really ran. Raises InvalidEvent.
 
     If the call failed or was cancelled, the route may be unknown.
     """
     if isinstance(assignment, str):
         raise Invalid("the assignment of a run should be an Assignment, not a unit ID")
-    body = _body(assignment, event)
-    body["assignmentUnit"] = _text(assignment.assignment_unit, "assignmentUnit")
-    body["modelRoute"] = _text(
+    body = _common_fields(assignment, event)
+    body["assignmentUnit"] = _validate_text(assignment.assignment_unit, "assignmentUnit")
+    body["modelRoute"] = _validate_text(
         _or_not_used(route.model_route) if failed or cancelled else route.model_route, "modelRoute"
     )
-    body["promptVersion"] = _text(_or_not_used(route.prompt_version), "promptVersion")
-    body["retrievalProfile"] = _text(_or_not_used(route.retrieval_profile), "retrievalProfile")
+    body["promptVersion"] = _validate_text(_or_not_used(route.prompt_version), "promptVersion")
+    body["retrievalProfile"] = _validate_text(_or_not_used(route.retrieval_profile), "retrievalProfile")
     body["fallbackUsed"] = fallback_used
     if failed:
         body["failed"] = True
     if cancelled:
         body["cancelled"] = True
     if assignment.reason is not None:
-        body["reason"] = _text(assignment.reason, "reason", REASON, least=0)
+        body["reason"] = _validate_text(assignment.reason, "reason", REASON, min_length=0)
     return body
 
 
 def trace(trace_id: object) -> Body:
-    """Return the field that names the trace of an exposure, if there is one. Raises Invalid."""
-    return {} if trace_id is None else {"traceId": _text(trace_id, "traceId")}
+    """Return the field that names the trace of an exposure, if there is one. Raises InvalidEvent."""
+    return {} if trace_id is None else {"traceId": _validate_text(trace_id, "traceId")}
 
 
-def settings(given: object) -> tuple[dict[str, str], list[str]]:
-    """Return the settings that can be published, as texts, and what is wrong with the others. None is no value."""
-    if not isinstance(given, Mapping):
-        return {}, [f"settings should map names to texts, numbers and booleans, not be a {_kind(given)}"]
+def settings(values: object) -> tuple[dict[str, str], list[str]]:
+    """Return the valid settings as texts, and a problem for each invalid setting. Values of None are omitted."""
+    if not isinstance(values, Mapping):
+        return {}, [f"settings should map names to texts, numbers and booleans, not be a {_type_name(values)}"]
     texts = {}
     problems = []
-    for name, value in given.items():
+    for name, value in values.items():
         if value is None:
             continue
         try:
-            texts[_text(name, "the name of a setting")] = _setting(value, f"the setting {name!r}")
+            texts[_validate_text(name, "the name of a setting")] = _format_setting(value, f"the setting {name!r}")
         except Invalid as problem:
             problems.append(str(problem))
     return texts, problems
 
 
 def outcome(assignment: Assignment | str, event: object, values: Body) -> Body:
-    """Return the body of an outcome with the values that `usable` returned. Raises Invalid."""
-    return _body(assignment, event) | values
+    """Return the body of an outcome with validated metric values. Raises InvalidEvent."""
+    return _common_fields(assignment, event) | values
 
 
 def usable(metrics: object) -> tuple[Body, list[str]]:
-    """Return the metrics that can be published, and what is wrong with the others. None is no value and no problem."""
+    """Return the valid metrics, and a problem for each invalid metric. Values of None are omitted."""
     if not isinstance(metrics, Mapping):
-        raise Invalid(f"metrics should map names to booleans and numbers, not be a {_kind(metrics)}")
+        raise Invalid(f"metrics should map names to booleans and numbers, not be a {_type_name(metrics)}")
     values = {}
     problems = []
-    for given, value in metrics.items():
-        name = _text(given, "the name of a metric")
+    for key, value in metrics.items():
+        name = _validate_text(key, "the name of a metric")
         if name in FIELDS:
             raise Invalid(f"a metric cannot have the name {name}, which every event has")
         if value is None:
             continue
         try:
-            values[name] = _number(value, f"the metric {name!r}")
+            values[name] = _validate_number(value, f"the metric {name!r}")
         except Invalid as problem:
             problems.append(str(problem))
     return values, problems
@@ -131,25 +131,25 @@ def usable(metrics: object) -> tuple[Body, list[str]]:
 def guardrail(  # noqa: PLR0913  # the fields of a guardrail
     assignment: Assignment | str, event: object, name: object, value: object, *, severity: object, confirmed: object
 ) -> Body:
-    """Return the body of a guardrail event: the result of a check. Raises Invalid."""
-    body = _body(assignment, event)
-    body["guardrail"] = _text(name, "guardrail")
-    body["value"] = _number(value, "value")
-    body["severity"] = _text(severity, "severity")
+    """Return the body of a guardrail event: the result of a check. Raises InvalidEvent."""
+    body = _common_fields(assignment, event)
+    body["guardrail"] = _validate_text(name, "guardrail")
+    body["value"] = _validate_number(value, "value")
+    body["severity"] = _validate_text(severity, "severity")
     if body["severity"] not in SEVERITIES:
         raise Invalid(f"severity should be one of {', '.join(SEVERITIES)}")
     if confirmed is not None:
         if not isinstance(confirmed, bool):
-            raise Invalid(f"confirmed should be a bool, not {_kind(confirmed)}")
+            raise Invalid(f"confirmed should be a bool, not {_type_name(confirmed)}")
         body["confirmed"] = confirmed
     return body
 
 
 def encode(kind: Kind, body: Body, event_id: object, timestamp: str) -> Message:
-    """Return the message of a body with its ID and time. Raises Invalid, or TooLarge."""
-    whole = {**body, "eventId": _text(event_id, "eventId"), "timestamp": timestamp}
+    """Return the message of a body with its ID and time. Raises InvalidEvent, or TooLarge."""
+    event = {**body, "eventId": _validate_text(event_id, "eventId"), "timestamp": timestamp}
     try:
-        value = json.dumps(whole, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+        value = json.dumps(event, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
     except UnicodeEncodeError:
         raise Invalid("a text holds half of a surrogate pair, which UTF-8 does not have") from None
     if len(value) > MAX_VALUE_BYTES:
@@ -158,7 +158,7 @@ def encode(kind: Kind, body: Body, event_id: object, timestamp: str) -> Message:
 
 
 def time_of(at: object, now: float) -> str:
-    """Return `at` as RFC 3339 in UTC, or `now` (seconds since the epoch) if `at` is None. Raises Invalid."""
+    """Return `at` as RFC 3339 in UTC, or `now` (seconds since the epoch) if `at` is None. Raises InvalidEvent."""
     clock = EPOCH + timedelta(seconds=now)
     if at is None:
         at = clock
@@ -172,32 +172,34 @@ def time_of(at: object, now: float) -> str:
     return (EPOCH + since).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-def _body(assignment: Assignment | str, event: object) -> Body:
-    """Return the fields that all three kinds have; of a unit ID alone, the few that do not name the flag."""
-    body: Body = {"event": _text(event, "event")}
+def _common_fields(assignment: Assignment | str, event: object) -> Body:
+    """Return the fields that all three kinds of event have. For a bare unit ID, only `event` and `unitId`."""
+    body: Body = {"event": _validate_text(event, "event")}
     if isinstance(assignment, str):
-        return {**body, "unitId": _text(assignment, "unitId", UNIT_ID)}
+        return {**body, "unitId": _validate_text(assignment, "unitId", UNIT_ID)}
     if not isinstance(assignment, Assignment):
-        raise Invalid(f"the assignment should be an Assignment or a unit ID, not {_kind(assignment)}")
+        raise Invalid(f"the assignment should be an Assignment or a unit ID, not {_type_name(assignment)}")
     if assignment.flag_key is not None:
-        body["flagKey"] = _text(assignment.flag_key, "flagKey")
+        body["flagKey"] = _validate_text(assignment.flag_key, "flagKey")
     if assignment.experiment_key is not None:
-        body["experimentKey"] = _text(assignment.experiment_key, "experimentKey")
+        body["experimentKey"] = _validate_text(assignment.experiment_key, "experimentKey")
     if len(body) == 1:
         raise Invalid("an assignment should have a flag_key or an experiment_key")
-    body["unitId"] = _text(assignment.unit_id, "unitId", UNIT_ID)
-    body["variation"] = _text(assignment.variation, "variation")
+    body["unitId"] = _validate_text(assignment.unit_id, "unitId", UNIT_ID)
+    body["variation"] = _validate_text(assignment.variation, "variation")
     if attributes := assignment.attributes:
         if not isinstance(attributes, Mapping):
-            raise Invalid(f"attributes should map names to texts, not be a {_kind(attributes)}")
+            raise Invalid(f"attributes should map names to texts, not be a {_type_name(attributes)}")
         body["attributes"] = {
-            _text(name, "the name of an attribute"): _text(value, f"the attribute {name!r}", MAX_VALUE_BYTES, least=0)
+            _validate_text(name, "the name of an attribute"): _validate_text(
+                value, f"the attribute {name!r}", MAX_VALUE_BYTES, min_length=0
+            )
             for name, value in attributes.items()
         }
     if segments := assignment.segments:
         if isinstance(segments, str) or not isinstance(segments, Sequence):
-            raise Invalid(f"segments should be a list of names, not a {_kind(segments)}")
-        body["segments"] = [_text(name, "the name of a segment") for name in segments]
+            raise Invalid(f"segments should be a list of names, not a {_type_name(segments)}")
+        body["segments"] = [_validate_text(name, "the name of a segment") for name in segments]
     return body
 
 
@@ -205,22 +207,22 @@ def _or_not_used(value: str | None) -> str:
     return NOT_USED if value is None else value
 
 
-def _text(value: object, field: str, most: int = NAME, *, least: int = 1) -> str:
+def _validate_text(value: object, field: str, max_length: int = NAME, *, min_length: int = 1) -> str:
     if not isinstance(value, str):
-        raise Invalid(f"{field} should be a text, not {_kind(value)}")
-    if not least <= len(value) <= most:
-        raise Invalid(f"{field} should have {least} to {most} characters, not {len(value)}")
+        raise Invalid(f"{field} should be a text, not {_type_name(value)}")
+    if not min_length <= len(value) <= max_length:
+        raise Invalid(f"{field} should have {min_length} to {max_length} characters, not {len(value)}")
     return str.__str__(value)
 
 
-def _setting(value: object, field: str) -> str:
+def _format_setting(value: object, field: str) -> str:
     """Return the text that the value has in a flag file: `true`, `0.2`, and `1` for 1.0."""
     if hasattr(value, "__float__") and not isinstance(value, str):
-        return json.dumps(_number(value, field)).removesuffix(".0")
-    return _text(value, field, least=0)
+        return json.dumps(_validate_number(value, field)).removesuffix(".0")
+    return _validate_text(value, field, min_length=0)
 
 
-def _number(value: object, field: str) -> bool | int | float:
+def _validate_number(value: object, field: str) -> bool | int | float:
     if isinstance(value, bool):
         return value
     if hasattr(value, "__float__"):  # also Decimal, Fraction and NumPy's numbers
@@ -231,10 +233,10 @@ def _number(value: object, field: str) -> bool | int | float:
         if not finite:
             raise Invalid(f"{field} should be a number that fits a double")
         return value if isinstance(value, int) else float(value)
-    raise Invalid(f"{field} should be a bool, an int or a float, not {_kind(value)}")
+    raise Invalid(f"{field} should be a bool, an int or a float, not {_type_name(value)}")
 
 
-def _kind(value: object) -> str:
+def _type_name(value: object) -> str:
     """Return the full name of the type: some libraries have their own bool or str."""
     kind = type(value)
     return kind.__name__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"

@@ -28,7 +28,7 @@ NO_METRICS: Final[Metrics] = MappingProxyType({})
 
 
 class Evidence:
-    """Records exposures, outcomes and guardrails with a publisher. A service needs one, which all its threads can use.
+    """Records exposures, outcomes and guardrails. Create one instance per service, and share it between threads.
 
     If a call cannot record an event, it does not raise: the loss is counted by reason and logged, and the publisher's
     callback is called. An assignment of None (no flag decided anything) is counted as `no_assignment`.
@@ -50,14 +50,14 @@ class Evidence:
 
         Measured runs publish the outcome `call_event`. `prices` is asked for their cost before any other source.
 
-        Another run's exposure that equals one of the last `repeat_entries` in everything but time, ID and trace is not
-        published again within `repeat_s` seconds, even if the first one was queued and then lost; 0 publishes all.
-        Keep `repeat_s` far below the metric windows, or the first exposure of a new window may count as a repetition.
-        `clock` returns seconds since the epoch.
+        An exposure that differs from a recent exposure only in time, ID and trace is not published again within
+        `repeat_s` seconds, even if the first was queued and then lost; 0 publishes all. The last `repeat_entries`
+        exposures are remembered. Keep `repeat_s` far below the metric windows, or the first exposure of a new window
+        may count as a repetition. `clock` returns seconds since the epoch.
         """
         self._publisher = publisher
         self._exposure_event = exposure_event
-        self._exposed: Recent[bytes, bool] = Recent(repeat_entries, repeat_s)
+        self._recent_exposures: Recent[bytes, bool] = Recent(repeat_entries, repeat_s)
         self._failed_traces: Recent[str, bool] = Recent(repeat_entries, DAY_S)
         self._heartbeats = heartbeats.Heartbeats()
         self._new_id = new_id
@@ -116,7 +116,7 @@ class Evidence:
     ) -> None:
         """Record the result of a check for something that must not happen; `severity` is info, warning or severe.
 
-        `confirmed` is whether a person or a second system agrees. The others are as in `outcome`.
+        `confirmed` is whether a person or a second system agrees. The other arguments are as in `outcome`.
         """
         if assignment is None:
             self._skip_unassigned()
@@ -139,7 +139,7 @@ class Evidence:
     # called by runs
 
     def _record(self, assignment: Assignment | None, route: Route, call: Call) -> None:
-        """Record the exposure of a run that has ended, and its measurements. Raises Invalid.
+        """Record the exposure of a run that has ended, and its measurements. Raises InvalidEvent.
 
         The ID of the measurements names the exposure: times cannot pair them if a unit has concurrent calls.
         """
@@ -173,7 +173,7 @@ class Evidence:
         event_id: str | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> None:
-        """Record the exposure of a run, unless it repeats a recent one. Raises Invalid."""
+        """Record the exposure of a run, unless it repeats a recent one. Raises InvalidEvent."""
         if assignment is None:
             self._skip_unassigned()
             if not (failed or cancelled):
@@ -193,10 +193,10 @@ class Evidence:
             if failed or cancelled:
                 self._failed_traces.put(trace_id, True)  # noqa: FBT003  # of a set
             may_repeat |= bool(self._failed_traces.get(trace_id))  # without its retry, a request would count as failed
-        if not may_repeat and not self._exposed.put_new(key, True):  # noqa: FBT003  # of a set
+        if not may_repeat and not self._recent_exposures.put_new(key, True):  # noqa: FBT003  # of a set
             self.skip("repeated", "")
         elif not self._publisher.publish(message):
-            self._exposed.forget(key)
+            self._recent_exposures.forget(key)
 
     def skip(self, reason: SkipReason, why: str) -> None:
         """Count a call that should not publish an event."""
@@ -211,7 +211,7 @@ class Evidence:
         else:
             self._publisher.drop("internal", type(error).__name__)
 
-    _failed = fail
+    _on_error = fail
 
     def _skip_unassigned(self) -> None:
         self.skip("no_assignment", "no flag assigned a variation, or its assignment was not kept")

@@ -1,4 +1,4 @@
-"""Prepares objects for forks: in the child no other thread runs, and a lock that one held stays locked."""
+"""Makes objects safe across forks. A child process has no other threads, so locks that they held stay locked."""
 
 import os
 from typing import Protocol
@@ -19,29 +19,29 @@ class Starting(Protocol):
         """Wait until a start that is under way has ended; called in the parent."""
 
 
-_living: "WeakSet[Forked]" = WeakSet()
-_awaited: "WeakSet[Starting]" = WeakSet()
+_reset_after_fork: "WeakSet[Forked]" = WeakSet()
+_awaited_before_fork: "WeakSet[Starting]" = WeakSet()
 
 
 def renew_in_children(forked: Forked) -> None:
     """Reset the object in every child that this process forks."""
-    _living.add(forked)
+    _reset_after_fork.add(forked)
 
 
 def await_before_forks(starting: Starting) -> None:
     """Make every fork of this process wait for the object's start."""
-    _awaited.add(starting)
+    _awaited_before_fork.add(starting)
 
 
-def _await() -> None:
-    for starting in list(_awaited):
+def _before_fork() -> None:
+    for starting in list(_awaited_before_fork):
         starting.before_fork()
 
 
-def _renew() -> None:
-    for forked in list(_living):
+def _after_fork() -> None:
+    for forked in list(_reset_after_fork):
         forked.after_fork()
 
 
 if hasattr(os, "register_at_fork"):  # Windows does not fork
-    os.register_at_fork(before=_await, after_in_child=_renew)
+    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)

@@ -12,7 +12,7 @@ R = TypeVar("R")
 
 
 def guarded(method: Callable[P, None]) -> Callable[P, None]:
-    """Return the method with a wrapper that passes every exception, also one for wrong arguments, to `self._failed`."""
+    """Decorate a method to pass all exceptions, even for wrong arguments, to `self._on_error`."""
 
     @functools.wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> None:
@@ -20,13 +20,13 @@ def guarded(method: Callable[P, None]) -> Callable[P, None]:
             method(*args, **kwargs)
         except Exception as error:  # noqa: BLE001  # any error: the request must continue
             owner: Any = args[0]
-            owner._failed(error)  # noqa: SLF001  # of the class whose method this is
+            owner._on_error(error)  # noqa: SLF001  # of the class whose method this is
 
     return call
 
 
 def none_on_error(assign: Callable[P, R | None]) -> Callable[P, R | None]:
-    """Return a method of a flag adapter with a wrapper that returns None for every exception, and logs the first."""
+    """Decorate a flag adapter's method to return None on any exception, and log each type of exception once."""
     logged: set[type] = set()
 
     @functools.wraps(assign)

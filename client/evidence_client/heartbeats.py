@@ -7,7 +7,7 @@ from typing import Final
 
 EVENT: Final = "ai_heartbeat"
 UNIT_PREFIX: Final = "flag:"
-"""A heartbeat is an outcome without a flag. Its unit is this prefix and the flag's key, so that it is no user's."""
+"""A heartbeat is an outcome without a flag. Its unit ID is this prefix plus the flag key, so it matches no user."""
 
 INTERVAL_S: Final = 10.0
 DURATION_S: Final = 3_600.0

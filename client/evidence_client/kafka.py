@@ -64,7 +64,7 @@ REFUSED: Final[Mapping[str, tuple[str, ...]]] = {
     "on_delivery": ("every acknowledgement is counted; use counts() and on_loss",),
     "logger": ("the client logs as evidence_client; leave it out",),
 }
-"""Properties that would break keys, order or counts: why, and the values that are allowed."""
+"""Properties that would break keys, order or counts. Each has the reason, followed by the allowed values."""
 
 
 POLL_S: Final = 0.01  # how long it waits for acknowledgements before it checks for new events
@@ -108,18 +108,18 @@ class KafkaPublisher(Publisher):
         each reason. When the interpreter exits, it waits up to `exit_timeout` seconds for the rest. Raises ValueError
         for a configuration that cannot work.
         """
-        self._configuration = _checked(configuration)
-        if not all(isinstance(most, int) and most > 0 for most in (max_messages, max_bytes)):
+        self._configuration = _validate_configuration(configuration)
+        if not all(isinstance(limit, int) and limit > 0 for limit in (max_messages, max_bytes)):
             raise ValueError("max_messages and max_bytes should be whole numbers above 0")
         if on_loss is not None and not callable(on_loss):
             raise ValueError("on_loss should be a function of one argument, a Loss")
         if not isinstance(exit_timeout, (int, float)) or not 0 <= exit_timeout < threading.TIMEOUT_MAX:
             raise ValueError("exit_timeout should be a number of seconds, 0 or more")
-        self._topics = _named(topics)
+        self._topics = _validate_topics(topics)
         self._ledger = Ledger(on_loss, max_messages, max_bytes)
         self._exit_timeout = exit_timeout
         self._closed = False
-        self._begin()
+        self._reset()
         await_before_forks(self)
         renew_in_children(self)
         atexit.register(self.close, exit_timeout)
@@ -160,17 +160,18 @@ class KafkaPublisher(Publisher):
         They may still have been written. Takes at most a second longer than the timeout.
         """
         with self._lock:
-            first, self._closed = not self._closed, True
+            is_first_close = not self._closed
+            self._closed = True
             thread = self._thread
         if thread is not None and thread is not threading.current_thread():  # on_loss may close, but not wait
-            if first:
+            if is_first_close:
                 self.flush(timeout)
                 self._queue.put(STOP)
-            thread.join(END_S if first else timeout + END_S)
-        elif first:
+            thread.join(END_S if is_first_close else timeout + END_S)
+        elif is_first_close:
             self._queue.put(STOP)
             if thread is None:
-                self._give_up()
+                self._drop_queued()
         atexit.unregister(self.close)
         counts = self.counts()
         return counts.queued + counts.dropped.get("unsent", 0)
@@ -187,9 +188,9 @@ class KafkaPublisher(Publisher):
     def after_fork(self) -> None:
         """Start with an empty queue in a forked child; the parent sends its own events."""
         self._ledger.reset()
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._lock = threading.RLock()  # re-entrant: a signal handler or a finaliser may publish
         self._queue: SimpleQueue[Item] = SimpleQueue()
         self._thread: threading.Thread | None = None
@@ -220,7 +221,7 @@ class KafkaPublisher(Publisher):
             if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:  # its children skip atexit
                 multiprocessing.Finalize(None, self.close, (self._exit_timeout,), exitpriority=0)
 
-    def _give_up(self) -> None:
+    def _drop_queued(self) -> None:
         """Drop the queued events if no thread could ever be started."""
         while isinstance(message := self._queue.get(), Message) or message is None:
             if message is not None:
@@ -243,7 +244,10 @@ class Sender:
         make_producer: Callable[[], Producer],
     ) -> None:
         """Store the arguments; `run` calls `make_producer` for the first event."""
-        self._queue, self._topics, self._ledger, self._make_producer = queue, topics, ledger, make_producer
+        self._queue = queue
+        self._topics = topics
+        self._ledger = ledger
+        self._make_producer = make_producer
         self._producer: Producer | None = None
         self._in_flight = 0  # events that the producer has not reported yet
 
@@ -252,31 +256,31 @@ class Sender:
         is_running = True
         while is_running:
             try:
-                is_running = self._round()
+                is_running = self._run_once()
             except Exception:  # noqa: PERF203  # it costs nothing since Python 3.11
                 log.exception("unexpected error in the thread that sends events; it continues")
 
-    def _round(self) -> bool:
+    def _run_once(self) -> bool:
         """Send some events, handle acknowledgements, report losses; return whether to continue."""
         poll_s = 0.0
         for _ in range(BATCH):
             try:  # wait only if no acknowledgement is expected
-                item = self._queue.get_nowait() if self._in_flight else self._queue.get(timeout=REPORT_S)
+                entry = self._queue.get_nowait() if self._in_flight else self._queue.get(timeout=REPORT_S)
             except Empty:
                 poll_s = POLL_S
                 break
-            if item is None:
+            if entry is None:
                 break
-            if not isinstance(item, Message):
+            if not isinstance(entry, Message):
                 self._purge()
                 self._ledger.report(at_once=True)
                 return False
-            self._send(item)
+            self._send(entry)
         if self._producer is not None:
             try:
                 self._producer.poll(poll_s if self._in_flight else 0)
             except KafkaException as failure:  # raised once, by any poll
-                self._replace(failure.args[0])
+                self._replace_producer(failure.args[0])
         self._ledger.report()
         return True
 
@@ -300,9 +304,9 @@ class Sender:
         except KafkaException as refusal:
             if not refusal.args[0].fatal():
                 raise
-            self._hand_over(self._replace(refusal.args[0]), message)
+            self._hand_over(self._replace_producer(refusal.args[0]), message)
 
-    def _replace(self, error: KafkaError) -> Producer:
+    def _replace_producer(self, error: KafkaError) -> Producer:
         """Replace a producer that will never send again, and return the next one."""
         log.error("the producer has failed and is replaced: %s", error.str())
         self._purge()
@@ -310,10 +314,12 @@ class Sender:
         return self._producer
 
     def _hand_over(self, producer: Producer, message: Message) -> None:
-        producer.produce(self._topics[message.kind], key=message.key, value=message.value, on_delivery=self._delivered)
+        producer.produce(
+            self._topics[message.kind], key=message.key, value=message.value, on_delivery=self._on_delivery
+        )
         self._in_flight += 1
 
-    def _delivered(self, error: KafkaError | None, record: Record) -> None:
+    def _on_delivery(self, error: KafkaError | None, record: Record) -> None:
         self._in_flight -= 1
         size = len(record.key() or b"") + len(record.value() or b"")
         if error is None:
@@ -331,7 +337,7 @@ class Sender:
             self._producer.flush(PURGE_S)
 
 
-class _Seldom(logging.Filter):
+class _RateLimitFilter(logging.Filter):
     """Passes at most one line in `LOG_S` seconds."""
 
     passed_at = -LOG_S
@@ -343,20 +349,20 @@ class _Seldom(logging.Filter):
         return True
 
 
-librdkafka_log.addFilter(_Seldom())
+librdkafka_log.addFilter(_RateLimitFilter())
 
 
-def _named(topics: Mapping[Kind, str]) -> dict[Kind, str]:
+def _validate_topics(topics: Mapping[Kind, str]) -> dict[Kind, str]:
     """Return the topics; raises ValueError if a kind has none, or one with an invalid name."""
-    named = dict(topics) if isinstance(topics, Mapping) else {}
+    names = dict(topics) if isinstance(topics, Mapping) else {}
     for kind in TOPICS:
-        name = named.get(kind)
+        name = names.get(kind)
         if not isinstance(name, str) or not TOPIC.fullmatch(name):
             raise ValueError(f"topics should name one for {kind}: 1 to 249 letters, digits, dots, hyphens, underscores")
-    return named
+    return names
 
 
-def _checked(configuration: Mapping[str, Any]) -> dict[str, Any]:
+def _validate_configuration(configuration: Mapping[str, Any]) -> dict[str, Any]:
     """Return the whole configuration; raises ValueError for values that break keys or counts, or that are invalid."""
     if not isinstance(configuration, Mapping):
         kind = type(configuration).__name__
@@ -367,14 +373,14 @@ def _checked(configuration: Mapping[str, Any]) -> dict[str, Any]:
     brokers = str(configuration.get("bootstrap.servers") or configuration.get("metadata.broker.list") or "")
     if not all(BROKER.fullmatch(broker.strip()) for broker in brokers.split(",")):
         raise ValueError(f"bootstrap.servers should name brokers as host:port,host:port, not be {brokers!r}")
-    whole = {**DEFAULTS, **configuration, **FIXED}
-    nowhere = {name: value for name, value in whole.items() if name not in {*BROKERS, "oauth_cb"}}
+    merged = {**DEFAULTS, **configuration, **FIXED}
+    without_brokers = {name: value for name, value in merged.items() if name not in {*BROKERS, "oauth_cb"}}
     silent = logging.getLogger("evidence_client.check")
     silent.disabled = True
     try:
-        Producer(nowhere, logger=silent)  # creating it is the check; it connects to no broker and gets no token
-    except KafkaException as wrong:
-        raise ValueError(f"librdkafka refuses the configuration: {' '.join(wrong.args[0].str().split())}") from None
-    except (TypeError, ValueError) as wrong:
-        raise ValueError(f"librdkafka refuses the configuration: {wrong}") from None
-    return whole
+        Producer(without_brokers, logger=silent)  # creating it is the check; it connects to no broker and gets no token
+    except KafkaException as error:
+        raise ValueError(f"librdkafka refuses the configuration: {' '.join(error.args[0].str().split())}") from None
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"librdkafka refuses the configuration: {error}") from None
+    return merged

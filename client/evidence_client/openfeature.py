@@ -53,7 +53,8 @@ class EvidenceHook(Hook):
 
     def __init__(self, assignments: Assignments, variations: NamesOfVariations | None = None) -> None:
         """Store assignments in `assignments`; `variations` has names by the provider's variants."""
-        self._assignments, self._variations = assignments, Variations(variations)
+        self._assignments = assignments
+        self._variations = Variations(variations)
 
     def finally_after(
         self,
@@ -63,7 +64,7 @@ class EvidenceHook(Hook):
     ) -> None:
         """Store the assignment, or that the evaluation decided nothing."""
         flag = details.flag_key
-        context = _context_of(flag) or hook_context.evaluation_context
+        context = _pop_context(flag) or hook_context.evaluation_context
         unit_id = context.targeting_key
         if flag not in self._assignments.flags or not unit_id:
             return
@@ -92,9 +93,13 @@ class EvidenceProvider:
         variations: NamesOfVariations | None = None,
     ) -> None:
         """Wrap the provider, which evaluates and tracks as before; `variations` has names by its variants."""
-        self._provider, self._evidence, self._assignments = provider, evidence, assignments
+        self._provider = provider
+        self._evidence = evidence
+        self._assignments = assignments
         self._hook = EvidenceHook(assignments, variations)
-        self.initialize, self.shutdown, self.detach = provider.initialize, provider.shutdown, provider.detach
+        self.initialize = provider.initialize
+        self.shutdown = provider.shutdown
+        self.detach = provider.detach
         self.get_metadata = provider.get_metadata
         self.resolve_boolean_details = _with_context(provider.resolve_boolean_details)
         self.resolve_boolean_details_async = _with_context(provider.resolve_boolean_details_async)
@@ -108,7 +113,7 @@ class EvidenceProvider:
         self.resolve_object_details_async = _with_context(provider.resolve_object_details_async)
 
     def attach(self, on_emit: "Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]") -> None:
-        """Forward the provider's events as events of this one, which the SDK knows."""
+        """Forward the wrapped provider's events as this wrapper's events, because the SDK knows only the wrapper."""
         self._provider.attach(lambda _, event, details: on_emit(self, event, details))
 
     def get_provider_hooks(self) -> list[Hook]:
@@ -133,12 +138,12 @@ class EvidenceProvider:
         for assignment in assignments or [unit_id or None]:
             self._evidence.outcome(assignment, event, metrics)
 
-    def _failed(self, error: Exception) -> None:
+    def _on_error(self, error: Exception) -> None:
         self._evidence.fail(error)
 
 
 def _with_context(resolve: Callable[P, R]) -> Callable[P, R]:
-    """Return a provider's method that also stores its context for the hook, which gets an earlier one from the SDK."""
+    """Wrap a provider's method to store its evaluation context. The SDK gives the hook only an earlier context."""
 
     @functools.wraps(resolve)
     def call(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -156,7 +161,7 @@ def _store_context(
     _contexts.set({**_contexts.get(), flag_key: evaluation_context})
 
 
-def _context_of(flag: str) -> "EvaluationContext | None":
+def _pop_context(flag: str) -> "EvaluationContext | None":
     """Remove and return the context of the flag's evaluation; None if no provider was called."""
     contexts = {**_contexts.get()}
     context = contexts.pop(flag, None)

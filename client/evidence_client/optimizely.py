@@ -4,8 +4,8 @@
     decision = optimizely.create_user_context(user_id).decide("answer_model")
     with evidence.run(decisions.assignment(decision)) as run:
 
-Only users whom an experiment rule has decided are assigned. A `variation_key` alone does not show that: users outside
-the test get one too, usually control's.
+Only users whom an experiment rule has decided are assigned. A `variation_key` does not prove that: users outside the
+test also get a variation, usually control.
 """
 # ruff: noqa: ANN401 - the SDK is optional
 
@@ -41,7 +41,8 @@ class Decisions:
     @none_on_error
     def assignment(self, decision: Any) -> Assignment | None:
         """Return the assignment in a result of `decide`; None if the user is outside the test."""
-        flag, user = decision.flag_key, decision.user_context
+        flag = decision.flag_key
+        user = decision.user_context
         if flag not in self.assignments.flags:
             return None
         if decision.variation_key is None or not self._assigns(flag, decision.rule_key):

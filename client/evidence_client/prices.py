@@ -24,19 +24,19 @@ _BEDROCK_ID: Final = re.compile(r"(?:[a-z-]+\.)+[a-z]|.+-v[0-9]+:[0-9]")
 
 
 def cost_of(reply: Reply, own_prices: Prices | None, route: str | None = None) -> float | None:
-    """Return the first cost that is known: the caller's, by the service's prices, the response's, the list price.
+    """Return the cost from the first source that knows it: the caller, `own_prices`, the response, the price list.
 
-    `route` is the model of the exposure, for a response that names none.
+    `route` is the exposure's model, which is used if the response names no model.
     """
     usage = replace(reply.usage, model=reply.usage.model or route)
-    is_counted = None not in (usage.model, usage.input_tokens, usage.output_tokens)
+    has_usage = None not in (usage.model, usage.input_tokens, usage.output_tokens)
     with suppress(Exception):  # a failing price list leaves the other metrics intact
         cost = reply.cost
-        if cost is None and is_counted and own_prices is not None:
+        if cost is None and has_usage and own_prices is not None:
             cost = own_prices(usage)
         if cost is None:
             cost = reply.stated_cost
-        if cost is None and is_counted:
+        if cost is None and has_usage:
             cost = _list_price(usage, reply.bill)
         return None if cost is None else float(cost)
     return None
@@ -59,11 +59,11 @@ def _list_price(usage: Usage, bill: Bill) -> float | None:
     library = load_list_prices()
     if library is None or not bill.is_complete or not (bill.report or bill.counts):
         return None
-    listed = _find_model(usage.model, is_bedrock=bill.api == "converse")
-    if listed is None:
+    listing = _find_model(usage.model, is_bedrock=bill.api == "converse")
+    if listing is None:
         return None
 
-    name, provider, model = listed
+    name, provider, model = listing
     rates = [variant.when for variant in getattr(model, "price_variants", None) or ()]
     if any(value != "default" and {option: value} not in rates for option, value in bill.options.items()):
         return None
@@ -102,11 +102,11 @@ def _find_model(name: str, *, is_bedrock: bool) -> tuple[str, Any, Any] | None:
 
 def _spellings(name: str, *, is_bedrock: bool) -> Iterator[tuple[str | None, str]]:
     """Yield the provider and model that a name may stand for, the most specific first."""
-    last = name.rpartition("/")[2]
-    if is_bedrock or _BEDROCK_ID.match(last):
-        yield "aws", last
+    base_name = name.rpartition("/")[2]
+    if is_bedrock or _BEDROCK_ID.match(base_name):
+        yield "aws", base_name
         return
     provider, slash, model = name.partition("/")
     if slash:
         yield provider, model
-    yield None, last.removesuffix("@default")
+    yield None, base_name.removesuffix("@default")

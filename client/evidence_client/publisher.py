@@ -1,4 +1,4 @@
-"""The interface through which events are published, the ledger of what became of each, and a publisher in memory.
+"""The publisher interface, the ledger that counts delivered and lost events, and an in-memory publisher.
 
 At any instant, `recorded == acknowledged + queued + sum(dropped)`. Calls that should not publish an event are counted
 as `skipped`, by reason. The ledger reports losses at most once a second; the request path only adds to a count.
@@ -50,7 +50,7 @@ class Loss:
     reason: DropReason
     count: int
     why: str
-    """The cause of the last one; has names of fields and types, but no values."""
+    """The cause of the latest loss. It names fields and types, but contains no values."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +71,7 @@ class Ledger:
     def __init__(self, on_loss: Callable[[Loss], object] | None, max_messages: int, max_bytes: int) -> None:
         """`on_loss` is called with each loss; at most `max_messages` events and `max_bytes` bytes can be queued."""
         self._on_loss = on_loss
-        self._most = (max_messages, max_bytes)
+        self._limits = (max_messages, max_bytes)
         self.reset()
 
     def reset(self) -> None:
@@ -85,9 +85,9 @@ class Ledger:
 
     def admit(self, size: int) -> bool:
         """Record an event of this size as queued, unless the queue is full; return whether it was queued."""
-        most_messages, most_bytes = self._most
+        max_messages, max_bytes = self._limits
         with self._lock:
-            if self._queued >= most_messages or self._queued_bytes + size > most_bytes:
+            if self._queued >= max_messages or self._queued_bytes + size > max_bytes:
                 return False
             self._recorded += 1
             self._queued += 1
@@ -148,7 +148,8 @@ class Ledger:
                 return
             else:
                 self._reported_at = now
-            unreported, self._unreported = self._unreported, {}
+            unreported = self._unreported
+            self._unreported = {}
             losses = [Loss(reason, *unreported[reason]) for reason in self._dropped if reason in unreported]
             skipped = [(reason, *unreported[reason]) for reason in self._skipped if reason in unreported]
         for reason, count, why in skipped:
@@ -163,9 +164,9 @@ class Ledger:
                 log.exception("the callback for losses raised")
 
     def _note(self, reason: DropReason | SkipReason, why: str) -> bool:
-        first = not self._unreported
+        is_first = not self._unreported
         self._unreported[reason] = (self._unreported.get(reason, (0, ""))[0] + 1, why)
-        return first
+        return is_first
 
 
 class Publisher(Protocol):

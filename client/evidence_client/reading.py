@@ -1,4 +1,4 @@
-"""Reads one response or stream into a `Reply`. Only a recognised protocol can show that a call failed or was cut.
+"""Reads one response or stream into a `ModelReply`. Only a recognised protocol can show that a call failed or was cut.
 
 Uses private fields: `_hidden_params` of LiteLLM, and `_content` of requests and httpx.
 """
@@ -26,35 +26,35 @@ class Reader:
         self._last_chunk: object = None
         self._provider_model: str | None = None
 
-    def is_continued_by(self, item: object) -> bool:
-        """Return whether the item is a further chunk of this reply's stream, or its final message."""
+    def is_continued_by(self, payload: object) -> bool:
+        """Return whether the payload is a further chunk of this reply's stream, or its final message."""
         reply = self.reply
         if not reply.is_streamed:
             return False
-        if item is self.stream:
+        if payload is self.stream:
             return True
-        if reply.id and (item_id := get(item, "id")):
-            return bool(item_id == reply.id) and not reply.failed
+        if reply.id and (payload_id := get(payload, "id")):
+            return bool(payload_id == reply.id) and not reply.failed
 
-        protocol, part = recognise(item)
+        protocol, part = recognise(payload)
         if part == "response":  # the last chunk of Gemini and Ollama
             return protocol is self.protocol and not reply.is_passed_on and not reply.is_complete
         return part == "chunk" or (part == "first_chunk" and not reply.is_complete)
 
-    def read(self, item: object) -> None:
-        """Read what a service reports that is not a stream: a whole response, or one chunk."""
+    def read(self, payload: object) -> None:
+        """Read a whole response or a single chunk."""
         reply = self.reply
-        if (status := http_status(item)) is not None:
-            self._read_http(item, status)
+        if (status := http_status(payload)) is not None:
+            self._read_http(payload, status)
             return
 
-        protocol, part = recognise(item)
+        protocol, part = recognise(payload)
         self.protocol = protocol or self.protocol
         if part in ("chunk", "first_chunk"):
             if reply.ended_at is None:
-                self.read_chunk(item)
-        elif pydantic_ai.is_streaming(item):  # it exists once output begins; `read_end` reads it
-            self.stream = item
+                self.read_chunk(payload)
+        elif pydantic_ai.is_streaming(payload):  # it exists once output begins; `read_end` reads it
+            self.stream = payload
             reply.is_streamed = True
             reply.has_output = True
             reply.first_token_at = reply.first_token_at or time.perf_counter()
@@ -63,10 +63,10 @@ class Reader:
             reply.has_output = True
             reply.ended_at = time.perf_counter()
             if protocol is None:
-                _read_unknown(item, reply)
+                _read_unknown(payload, reply)
             else:
-                protocol.read_response(item, reply)
-            self.read_gateway(item)
+                protocol.read_response(payload, reply)
+            self.read_gateway(payload)
 
     def read_chunk(self, chunk: object) -> None:
         reply = self.reply
@@ -142,24 +142,24 @@ class Reader:
                 self.read(json.loads(content))
 
 
-def http_status(item: object) -> int | None:
+def http_status(payload: object) -> int | None:
     """Return the status of a response of requests, httpx, aiohttp or urllib; None for anything else."""
-    if isinstance(item, dict) or get(item, "headers") is None:
+    if isinstance(payload, dict) or get(payload, "headers") is None:
         return None
-    return count(item, "status_code", "status")
+    return count(payload, "status_code", "status")
 
 
-def _read_unknown(item: object, reply: Reply) -> None:
+def _read_unknown(payload: object, reply: Reply) -> None:
     """Read only what means the same everywhere: a model's name, token counts, and an error in place of an answer."""
-    if isinstance(item, (str, bytes)):
+    if isinstance(payload, (str, bytes)):
         return
-    reply.set_model(get(item, "model"))
+    reply.set_model(get(payload, "model"))
 
-    usage = get(item, "usage")
+    usage = get(payload, "usage")
     if count(usage, "input_tokens") and not reply.is_streamed:
         reply.usage.input_tokens = count(usage, "input_tokens")
         reply.usage.output_tokens = count(usage, "output_tokens")
 
-    if error := get(item, "error"):
-        reply.failed |= text(get(error, "message")) is not None or (isinstance(item, dict) and len(item) == 1)
-        reply.failed |= getattr(item, "model", "") is None  # SDKs make an empty response of any body
+    if error := get(payload, "error"):
+        reply.failed |= text(get(error, "message")) is not None or (isinstance(payload, dict) and len(payload) == 1)
+        reply.failed |= getattr(payload, "model", "") is None  # SDKs make an empty response of any body

@@ -13,40 +13,42 @@ V = TypeVar("V")
 
 
 class Recent(Generic[K, V]):
-    """Keeps each value for `ttl_s` seconds, and at most `most` of them: the least recently used are dropped.
+    """An LRU cache of at most `max_size` values, each of which expires after `ttl_s` seconds.
 
     Safe to use from several threads.
     """
 
     def __init__(self, most: int, ttl_s: float, clock: Callable[[], float] = time.monotonic) -> None:
         """`clock` returns seconds."""
-        self._most, self._ttl, self._clock = most, ttl_s, clock
+        self._max_size = most
+        self._ttl = ttl_s
+        self._clock = clock
         self._lock = threading.RLock()
-        self._kept: OrderedDict[K, tuple[float, V]] = OrderedDict()
+        self._entries: OrderedDict[K, tuple[float, V]] = OrderedDict()
         renew_in_children(self)
 
     def get(self, key: K) -> V | None:
         """Return the value of the key; None if it is missing or has expired."""
         with self._lock:
-            kept = self._kept.get(key)
-            if kept is None:
+            entry = self._entries.get(key)
+            if entry is None:
                 return None
-            if self._clock() - kept[0] >= self._ttl:
-                del self._kept[key]
+            if self._clock() - entry[0] >= self._ttl:
+                del self._entries[key]
                 return None
-            self._kept.move_to_end(key)
-            return kept[1]
+            self._entries.move_to_end(key)
+            return entry[1]
 
     def put(self, key: K, value: V) -> None:
         """Store the value of the key."""
         with self._lock:
-            self._kept[key] = (self._clock(), value)
-            self._kept.move_to_end(key)
-            while len(self._kept) > self._most:
-                self._kept.popitem(last=False)
+            self._entries[key] = (self._clock(), value)
+            self._entries.move_to_end(key)
+            while len(self._entries) > self._max_size:
+                self._entries.popitem(last=False)
 
     def put_new(self, key: K, value: V) -> bool:
-        """Store the value unless the key has one; return whether it was stored. Only one of several threads does."""
+        """Atomically store the value unless the key already has a value. Return whether it was stored."""
         with self._lock:
             if self.get(key) is not None:
                 return False
@@ -56,11 +58,11 @@ class Recent(Generic[K, V]):
     def forget(self, key: K) -> None:
         """Remove the key."""
         with self._lock:
-            self._kept.pop(key, None)
+            self._entries.pop(key, None)
 
     def __len__(self) -> int:
         """Return the number of keys, including expired ones."""
-        return len(self._kept)
+        return len(self._entries)
 
     def after_fork(self) -> None:
         """Create a new lock: a thread of the parent may have held the old one."""

@@ -65,9 +65,9 @@ class Reply:
     bill: Bill = field(default_factory=Bill)
     id: object = None
     cost: SupportsFloat | None = None
-    """As the caller states it."""
+    """The cost that the caller passed."""
     stated_cost: SupportsFloat | None = None
-    """As the response states it."""
+    """The cost that the response reports."""
     ending: Ending | None = None
     expects_end: bool = False
     """Whether its protocol marks the end of a stream, so that a stream without that mark was cut."""
@@ -81,7 +81,7 @@ class Reply:
     calls_tool: bool = False
     """Whether it asks for a tool, so that the user's answer is still to come."""
     earlier_models: list[str | None] = field(default_factory=list)
-    """For a framework's result that covers several model calls: the model of each before the last."""
+    """If a framework's result covers several model calls: the models of all calls but the last."""
     failed: bool = False
     fell_back: bool = False
     first_token_at: float | None = None
@@ -91,7 +91,7 @@ class Reply:
         self.usage.model = text(name) or self.usage.model
 
     def finish(self, reason: object) -> None:
-        """Take a finish reason, if there is one. An unfamiliar one completes the reply, but its ending is unknown."""
+        """Record a finish reason, if any. An unknown reason completes the reply, but leaves `ending` unchanged."""
         name = text(reason)
         if name is None:
             return

@@ -1,4 +1,4 @@
-"""`Run`, the block around one request."""
+"""`RecordRun`, the block around one request."""
 
 import inspect
 import sys
@@ -72,7 +72,7 @@ class Run:
         retrieval_profile: str | None = None,
         cost: SupportsFloat | None = None,
     ) -> Response:
-        """Measure the model's response, and return it. For a stream, read the one that this returns.
+        """Measure the model's response, and return it. For a stream, read the returned stream, not the original.
 
         The model comes from the response; prompt version and retrieval profile default to the assigned ones. `cost`
         replaces the computed price.
@@ -167,7 +167,8 @@ class Run:
             self._entered -= 1
             if self._entered > 0:
                 return
-            overlapping, self._overlapping = self._overlapping, False
+            overlapping = self._overlapping
+            self._overlapping = False
             call = self._call
         if overlapping:
             self._evidence.skip("overlapping", "a run was entered while it was open; make one for each request")
@@ -215,7 +216,7 @@ class Run:
             reader = call.add_helper() if route is None else call.add_answer(response, route, self.promised)
             reply = reader.reply
             reply.cost = cost
-            if (observed := observe(response, reader, partial(self._stream_ended, call, reply))) is not None:
+            if (observed := observe(response, reader, partial(self._on_stream_end, call, reply))) is not None:
                 return cast("Response", observed)
 
             reader.read(response)
@@ -231,7 +232,7 @@ class Run:
     ) -> object:
         return self._measure(await pending, cost, route)
 
-    def _stream_ended(self, call: Call, reply: Reply) -> None:
+    def _on_stream_end(self, call: Call, reply: Reply) -> None:
         if call.has_exited and reply is call.answer:
             self._record(call)
 
@@ -256,7 +257,7 @@ class Run:
         self._evidence.skip("outside_run", "report responses and routes inside the run's with block")
         return False
 
-    def _failed(self, error: Exception) -> None:
+    def _on_error(self, error: Exception) -> None:
         self._evidence.fail(error)
 
 

@@ -4,8 +4,8 @@
     experiment = statsig.get_experiment(user, "answer_model")
     with evidence.run(experiments.assignment(user, experiment)) as run:
 
-Only users who were randomised into a group are assigned. A `group_name` alone does not show that: overrides have one
-too, and so has everyone after a decision.
+Only users who were randomised into a group are assigned. A `group_name` does not prove that: overridden users also have
+a group name, and so does everyone once the experiment is decided.
 """
 # ruff: noqa: ANN401 - the two SDKs have different types
 

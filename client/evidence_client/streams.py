@@ -18,8 +18,10 @@ def observe(response: object, reader: Reader, on_end: Callable[[], None]) -> obj
         stream = observe(response["stream"], reader, on_end) if "stream" in response else None
         return None if stream is None else {**response, "stream": stream}
 
-    is_sync = _has(response, "__next__", "__enter__") or (_has(response, "__iter__") and _has(response, "close"))
-    is_async = _has(response, "__aiter__", "__aenter__")
+    is_sync = _has_any_method(response, "__next__", "__enter__") or (
+        _has_any_method(response, "__iter__") and _has_any_method(response, "close")
+    )
+    is_async = _has_any_method(response, "__aiter__", "__aenter__")
     if not (is_sync or is_async) or _is_read_as_a_whole(response):
         return None
 
@@ -31,7 +33,7 @@ def observe(response: object, reader: Reader, on_end: Callable[[], None]) -> obj
     return _SyncStream(response, reader, on_end)
 
 
-def _has(response: object, *methods: str) -> bool:
+def _has_any_method(response: object, *methods: str) -> bool:
     return any(hasattr(type(response), name) for name in methods)
 
 
@@ -60,9 +62,9 @@ class ObservedStream:
             self._chunks = value
             return self
         if name in ("close", "aclose"):
-            return self._closing(value)
+            return self._wrap_close(value)
         if name == "until_done" or name.startswith("get_final_"):
-            return self._draining(value)
+            return self._wrap_drain(value)
         return value
 
     def __del__(self) -> None:
@@ -71,7 +73,7 @@ class ObservedStream:
         else:  # the service may be reading the original instead
             self._reply.is_passed_on = False
 
-    def _closing(self, close: Callable[[], object]) -> Callable[[], object]:
+    def _wrap_close(self, close: Callable[[], object]) -> Callable[[], object]:
         def end_and_close() -> object:
             self._reply.is_observed = True
             self._end()
@@ -79,7 +81,7 @@ class ObservedStream:
 
         return end_and_close
 
-    def _draining(self: Any, finish: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap_drain(self: Any, finish: Callable[..., Any]) -> Callable[..., Any]:
         """Wrap an SDK's method that reads the rest of the stream, so that the rest passes through here."""
 
         def drain(*args: object, **kwargs: object) -> object:
@@ -94,7 +96,7 @@ class ObservedStream:
 
         return drain_async if inspect.iscoroutinefunction(finish) else drain
 
-    def _opened(self, stream: object) -> object:
+    def _on_enter(self, stream: object) -> object:
         """Return what the service gets from the context manager."""
         self._reader.stream = stream
         try:
@@ -148,7 +150,7 @@ class _SyncStream(ObservedStream):
         except BaseException as error:
             self._end(error)
             raise
-        return self._opened(stream)
+        return self._on_enter(stream)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> object:
         self._end(error)
@@ -177,7 +179,7 @@ class _AsyncStream(ObservedStream):
         except BaseException as error:
             self._end(error)
             raise
-        return self._opened(stream)
+        return self._on_enter(stream)
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> object:
         self._end(error)

@@ -58,7 +58,7 @@ def open_envelope(kind: Kind, value: bytes, headers: Headers, book: ContractBook
     """Return the event in a record's envelope; None if the record has no envelope.
 
     `kind` is that of the record's topic. The contracts name the variations of FeatBit's events. The event may still
-    break its contract. Raises Broken for an envelope without an event of the topic, and nothing else for any record.
+    break its contract. Raises InvalidRecord for an envelope without an event of the topic, and nothing else.
     """
     text = value.removeprefix(BOM_UTF8)
     payload = unframed(text)
@@ -117,7 +117,7 @@ def in_headers(headers: Headers) -> bool:
 
 
 def _open_cloudevent(text: bytes, headers: Headers) -> Opened | None:
-    """Return the event in a CloudEvent, or None if the record is not a CloudEvent. Raises Broken."""
+    """Return the event in a CloudEvent, or None if the record is not a CloudEvent. Raises InvalidRecord."""
     by_name = dict(headers)
     content_type = by_name.get(_CONTENT_TYPE)
     media = _media_type(content_type) if content_type else ""
@@ -166,7 +166,7 @@ def _extract_data(envelope: _Envelope) -> bytes:
 
 
 def _unwrap(envelope: _Envelope, text: bytes | None = None) -> Opened:
-    """Return the event of an envelope, which is `text` in binary mode. Raises Broken."""
+    """Return the event of an envelope, which is `text` in binary mode. Raises InvalidRecord."""
     source = envelope.source
     cloudevent_id = envelope.id
     time = envelope.time
@@ -228,7 +228,7 @@ INSIGHT_MARK: Final = b'"keyId"'
 
 
 def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> Opened | None:
-    """Return the event in an insight, or in an array of one insight; None if the value is neither. Raises Broken.
+    """Return the event in an insight, or in an array of one insight; otherwise None. Raises InvalidRecord.
 
     The contracts name the variations.
     """
@@ -339,7 +339,7 @@ _serving: Final = lru_cache(maxsize=256)(serving)  # it parses the value again f
 def _resolve_variation(value: Json, contract: Contract | None) -> Json:
     """Return the name of the variation that serves the value; the value itself if it is a name, or if none does.
 
-    Raises Broken if several variations serve it.
+    Raises InvalidRecord if several variations serve it.
     """
     if not isinstance(value, str) or contract is None or value in contract.variations:
         return value[:_MAX_NAME_LENGTH] if isinstance(value, str) else value

@@ -1,7 +1,7 @@
 """Validates a single record, and explains why an invalid record is refused.
 
-This module defines what a valid record is. `Decoder` reads whole batches and is ten times as fast, but passes every
-record that it cannot accept to this module. So the result for a record never depends on the rest of its batch.
+This module defines what a valid record is. `BatchDecoder` reads whole batches and is ten times as fast, but passes
+every record that it cannot accept to this module. So the result for a record never depends on the rest of its batch.
 
 It also extracts the flag, variation and unit of a refused record, by which dead letters are counted and searched.
 """
@@ -97,7 +97,7 @@ def assignment(
     """Return the contract and variation that an event refers to, or None if it gives none of the three names.
 
     An event may give the served value instead of the variation's name, if only one variation serves that value. Raises
-    Broken if no contract matches.
+    InvalidRecord if no contract matches.
     """
     if flag_key is None and experiment_key is None and variation is None:
         return None

@@ -1,6 +1,6 @@
 """The tokens of SASL OAUTHBEARER: from Amazon's IAM, from an OpenID provider, or printed by a command.
 
-All clients of a process share one `Tokens`, which gets the next token before the last one expires.
+All clients of a process share one `TokenCache`, which gets the next token before the last one expires.
 """
 
 import base64

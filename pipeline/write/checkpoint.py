@@ -3,7 +3,7 @@
 The lake has the only durable state. Between checkpoints a worker holds in memory what it has read since the last one,
 so a crash at any point costs time and nothing else. The steps, and what a crash after each of them leaves:
 
-1. *freeze* (`Partition.freeze`): copies the events, next offsets and watermark of one instant.
+1. *freeze* (`PartitionReader.freeze`): copies the events, next offsets and watermark of one instant.
 2. *stage*: everything the checkpoint adds is written and synced (`staging`), but no manifest names it. A crash leaves
    files that a later prune deletes.
 3. *flush*: the brokers have acknowledged every dead letter and rerouted copy of a record before the frozen offsets, and
@@ -40,7 +40,7 @@ Closes = Literal["nothing", "due", "everything"]
 """Which windows a checkpoint closes: `due` are those that the watermark has passed."""
 
 STEPS: Final = ("stage", "flush", *COMMIT_STEPS)
-"""The steps that `Checkpointer.checkpoint` reports to `on_step`."""
+"""The steps that `CheckpointWriter.checkpoint` reports to `on_step`."""
 
 
 @dataclass

@@ -97,7 +97,7 @@ class Shares:
 
 @dataclass(frozen=True, slots=True)
 class Means:
-    """The means of a metric, with the methods of `Shares`."""
+    """The means of a metric, with the methods of `SpanShares`."""
 
     units: Floats
     observed: Floats

@@ -1,4 +1,4 @@
-"""The protocols of model APIs and frameworks that the client recognises, one module each."""
+"""The protocols of model APIs and frameworks, one module each. `ollama.py` is the shortest example."""
 
 from typing import Final, Protocol
 
@@ -7,10 +7,10 @@ from evidence_client.responses import Part, Reply
 
 
 class ModelProtocol(Protocol):
-    """What each module defines. Items are the SDK's objects or their JSON."""
+    """The functions that each protocol module defines. A payload is an SDK's object or its JSON."""
 
-    def classify(self, item: object) -> Part | None:
-        """Return what the item is; None if it is not of this protocol."""
+    def classify(self, payload: object) -> Part | None:
+        """Return whether the payload is a response or a chunk; None if it belongs to another protocol."""
 
     def read_response(self, response: object, reply: Reply) -> None:
         """Read a whole response, or what an SDK has accumulated of a stream."""
@@ -31,10 +31,10 @@ _PROTOCOLS: Final[tuple[ModelProtocol, ...]] = (
 )
 
 
-def recognise(item: object) -> tuple[ModelProtocol, Part] | tuple[None, None]:
+def recognise(payload: object) -> tuple[ModelProtocol, Part] | tuple[None, None]:
     """Return the protocol of a response or chunk, and which of them it is."""
-    if not isinstance(item, (str, bytes)):
+    if not isinstance(payload, (str, bytes)):
         for protocol in _PROTOCOLS:
-            if part := protocol.classify(item):
+            if part := protocol.classify(payload):
                 return protocol, part
     return None, None

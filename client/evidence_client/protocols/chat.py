@@ -9,15 +9,15 @@ _CONTENT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoni
 _TICKS_PER_DOLLAR: Final = 1e10
 
 
-def classify(item: object) -> Part | None:
-    kind = get(item, "object")
-    choices = get(item, "choices")
+def classify(payload: object) -> Part | None:
+    kind = get(payload, "object")
+    choices = get(payload, "choices")
     if isinstance(choices, list) and choices:
         is_chunk = kind == "chat.completion.chunk" or (kind != "chat.completion" and _is_delta(choices[0]))
         return "chunk" if is_chunk else "response"
-    if kind == "chat.completion.chunk" or get(get(item, "chunk"), "choices") is not None:
+    if kind == "chat.completion.chunk" or get(get(payload, "chunk"), "choices") is not None:
         return "chunk"
-    if kind == "chat.completion" or count(get(item, "usage"), "prompt_tokens") is not None:
+    if kind == "chat.completion" or count(get(payload, "usage"), "prompt_tokens") is not None:
         return "response"
     return "chunk" if choices == [] else None  # Azure begins a stream with its filter results
 

@@ -8,14 +8,14 @@ from evidence_client.responses import Part, Reply
 _EVENTS: Final = frozenset(("contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"))
 
 
-def classify(item: object) -> Part | None:
-    if not isinstance(item, dict):
+def classify(payload: object) -> Part | None:
+    if not isinstance(payload, dict):
         return None
-    if "messageStart" in item:
+    if "messageStart" in payload:
         return "first_chunk"
-    if not _EVENTS.isdisjoint(item) or count(get(item.get("metadata"), "usage"), "inputTokens") is not None:
+    if not _EVENTS.isdisjoint(payload) or count(get(payload.get("metadata"), "usage"), "inputTokens") is not None:
         return "chunk"
-    return "response" if "stopReason" in item and "output" in item else None
+    return "response" if "stopReason" in payload and "output" in payload else None
 
 
 def read_response(response: object, reply: Reply) -> None:

@@ -8,11 +8,11 @@ from evidence_client.fields import as_json, count, get, text
 from evidence_client.responses import Part, Reply
 
 
-def classify(item: object) -> Part | None:
-    if _get(item, "model_version") is None and _get(item, "prompt_feedback") is None:
+def classify(payload: object) -> Part | None:
+    if _get(payload, "model_version") is None and _get(payload, "prompt_feedback") is None:
         return None
-    candidates = get(item, "candidates") or ()
-    is_finished = _is_blocked(item) or any(_get(candidate, "finish_reason") for candidate in candidates)
+    candidates = get(payload, "candidates") or ()
+    is_finished = _is_blocked(payload) or any(_get(candidate, "finish_reason") for candidate in candidates)
     return "response" if is_finished else "chunk"
 
 
@@ -37,7 +37,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
 
 
 def _read_usage(reported: object, reply: Reply) -> None:
-    report = _as_on_the_wire(as_json(reported))
+    report = _camel_case_keys(as_json(reported))
     if count(report, "promptTokenCount") is None:
         return
     usage = reply.usage
@@ -61,11 +61,11 @@ def _get(source: object, name: str) -> Any:  # noqa: ANN401
     return getattr(source, name, None)
 
 
-def _as_on_the_wire(value: Any) -> Any:  # noqa: ANN401
+def _camel_case_keys(value: Any) -> Any:  # noqa: ANN401
     if isinstance(value, dict):
-        return {_camel_case(name): _as_on_the_wire(inner) for name, inner in value.items()}
+        return {_camel_case(name): _camel_case_keys(inner) for name, inner in value.items()}
     if isinstance(value, list):
-        return [_as_on_the_wire(element) for element in value]
+        return [_camel_case_keys(element) for element in value]
     return value
 
 

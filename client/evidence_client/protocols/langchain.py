@@ -8,7 +8,7 @@ from evidence_client.protocols.responses import BILLED_TOOLS
 from evidence_client.responses import Part, Reply
 
 _REASONS: Final = ("normalized_finish_reason", "finish_reason", "stop_reason", "stopReason", "done_reason")
-_MARK_THE_END: Final = ("anthropic", "openai")
+_PROVIDERS_WITH_END_MARK: Final = ("anthropic", "openai")
 """The integrations that are known to report a finish reason for every stream."""
 _SERVER_TOOLS: Final = ("server_tool_use", "server_tool_call", "web_search_call", *BILLED_TOOLS)
 _INPUT_DETAILS: Final = {
@@ -21,8 +21,8 @@ _INPUT_DETAILS: Final = {
 _OUTPUT_DETAILS: Final = {"audio": "output_audio_tokens", "reasoning": "output_reasoning_tokens"}
 
 
-def classify(item: object) -> Part | None:
-    message = _unwrap(item)
+def classify(payload: object) -> Part | None:
+    message = _unwrap(payload)
     if not isinstance(get(message, "response_metadata"), dict):
         return None
     kind = get(message, "type")
@@ -64,14 +64,14 @@ def read_chunk(chunk: object, reply: Reply) -> None:
     _add_usage(get(chunk, "usage_metadata"), reply)
 
 
-def _unwrap(item: object) -> object:
+def _unwrap(payload: object) -> object:
     """Return the message of a structured output with `include_raw=True`."""
-    return item["raw"] if isinstance(item, dict) and "raw" in item and "parsed" in item else item
+    return payload["raw"] if isinstance(payload, dict) and "raw" in payload and "parsed" in payload else payload
 
 
 def _read_metadata(metadata: Json, reply: Reply) -> None:
     provider = metadata.get("model_provider")
-    reply.expects_end |= provider in _MARK_THE_END
+    reply.expects_end |= provider in _PROVIDERS_WITH_END_MARK
     if provider == "ollama":
         reply.bill.is_complete = False
     reply.set_model(metadata.get("model_name") or metadata.get("model"))
@@ -89,7 +89,7 @@ def _read_blocks(content: object, reply: Reply) -> None:
 
 
 def _add_usage(reported: Json | None, reply: Reply) -> None:
-    """Add a `usage_metadata`; those of a stream are increments."""
+    """Add a `usage_metadata` to the reply. In a stream, each chunk reports an increment."""
     if not reported or not (reported.get("input_tokens") or reported.get("output_tokens")):
         return
     counts = reply.bill.counts

@@ -10,11 +10,11 @@ _EVENTS: Final = ("message_delta", "message_stop", "content_block_start", "conte
 _INPUTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens")
 
 
-def classify(item: object) -> Part | None:
-    kind = text(get(item, "type"))
+def classify(payload: object) -> Part | None:
+    kind = text(get(payload, "type"))
     if kind == "message_start":
         return "first_chunk"
-    if kind == "message" and get(item, "model") is not None:
+    if kind == "message" and get(payload, "model") is not None:
         return "response"
     return "chunk" if kind in _EVENTS else None
 
@@ -50,7 +50,7 @@ def read_chunk(chunk: object, reply: Reply) -> None:
 
 
 def _read_block(block: object, reply: Reply) -> None:
-    """Read a content block: one of the type `fallback` says that another model takes over."""
+    """Read a content block. A block of type `fallback` means that another model takes over."""
     reply.calls_tool |= get(block, "type") == "tool_use"
     if get(block, "type") == "fallback":
         reply.fell_back = True
@@ -58,7 +58,7 @@ def _read_block(block: object, reply: Reply) -> None:
 
 
 def read_usage(reported: object, reply: Reply) -> None:
-    """Read a `usage`. Those of a stream are cumulative, and leave out what has not changed."""
+    """Read a `usage`. In a stream, the counts are cumulative, and unchanged counts are omitted."""
     bill = reply.bill
     report = bill.report
     for name, value in as_json(reported).items():

@@ -4,9 +4,9 @@ from evidence_client.fields import count, get
 from evidence_client.responses import Part, Reply
 
 
-def classify(item: object) -> Part | None:
-    done = get(item, "done")
-    if not isinstance(done, bool) or get(item, "model") is None:
+def classify(payload: object) -> Part | None:
+    done = get(payload, "done")
+    if not isinstance(done, bool) or get(payload, "model") is None:
         return None
     return "response" if done else "chunk"
 

@@ -7,10 +7,12 @@ from evidence_client.fields import count, get
 from evidence_client.responses import Part, Reply
 
 
-def classify(item: object) -> Part | None:
-    if hasattr(type(item), "new_messages") or (get(item, "kind") == "response" and get(item, "parts") is not None):
+def classify(payload: object) -> Part | None:
+    if hasattr(type(payload), "new_messages") or (
+        get(payload, "kind") == "response" and get(payload, "parts") is not None
+    ):
         return "response"
-    return "chunk" if isinstance(get(item, "event_kind"), str) else None
+    return "chunk" if isinstance(get(payload, "event_kind"), str) else None
 
 
 def is_streaming(result: object) -> bool:
@@ -71,6 +73,6 @@ def _read_usage(requests: list[object], reply: Reply) -> None:
 
 
 def _cost(request: Any) -> float:  # noqa: ANN401
-    """Return the cost that pydantic-ai has noted, or computes: it notes that of a stream only after its block."""
+    """Return the cost that pydantic-ai has recorded, or compute it: a stream's is recorded only after its block."""
     cost = get(get(request, "usage"), "cost")
     return float(request.cost().total_price if cost is None else cost)

@@ -13,11 +13,11 @@ _OWN_TOOLS: Final = ("function_call", "custom_tool_call", "computer_call", "loca
 _LAST_EVENTS: Final = ("response.completed", "response.incomplete", "response.failed")
 
 
-def classify(item: object) -> Part | None:
-    event = text(get(item, "type")) or ""
+def classify(payload: object) -> Part | None:
+    event = text(get(payload, "type")) or ""
     if event.startswith("response."):
         return "first_chunk" if event == "response.created" else "chunk"
-    return "response" if get(item, "object") == "response" else None
+    return "response" if get(payload, "object") == "response" else None
 
 
 def read_response(response: object, reply: Reply) -> None:
