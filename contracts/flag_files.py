@@ -213,7 +213,8 @@ class MetricDefinition(_Block):
     aggregate: Literal[Aggregate, "each"] = Field(
         description=f"Which value counts when a unit has several events: {_quote(AGGREGATES)}. `happened` is yes "
         "for units with an event. `each` compares calls rather than units, such as p95 latency per call. "
-        f"A `proportion` takes `each`, {_quote(name for name in AGGREGATES if traits(name).is_answer)}."
+        "A `proportion` takes `each`, "
+        f"{_quote(name for name in AGGREGATES if traits(name).is_answer)}."
     )
     missing: float | None = Field(
         None,

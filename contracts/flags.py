@@ -154,7 +154,10 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One metric of an experiment: how the events in `window_us` from the window's start become one number."""
+    """One metric of an experiment: how the events in `window_us` from the window's start become one number.
+
+    Rollback rules store the `repr` of a metric to detect changes, so the names of its classes and fields must stay.
+    """
 
     name: str
     event: str

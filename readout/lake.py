@@ -237,7 +237,8 @@ def _absent_attributes(population: Population, groups: Mapping[str, Group]) -> I
 
     absent = [name for name in population.attributes if not is_present(name)]
     if absent:
-        yield f"No first exposure has the attribute {listed(absent)}, so its segments are unchecked. Is it misspelt?"
+        names = listed(absent)
+        yield f"No first exposure has the attribute {names}, so its segments are unchecked. Is it misspelt?"
 
 
 def _signals(history: History, context: Context, now: int) -> Iterator[SignalSeen]:

@@ -48,9 +48,8 @@ def _summarise_route(assessment: Assessment) -> str:
     if not difference.is_named:
         return f"The route is unchecked until {names.candidate}'s settings name what differs from {names.control}"
     if difference.unchecked:
-        return (
-            f"The route is unchecked in {listed(difference.unchecked)}, which no exposure of {names.candidate} states"
-        )
+        parts = listed(difference.unchecked)
+        return f"The route is unchecked in {parts}, which no exposure of {names.candidate} states"
 
     figure = f"{share(calls.own_route)} of {names.candidate}'s calls ran its route"
     if difference.new_models:

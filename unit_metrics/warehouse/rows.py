@@ -39,9 +39,8 @@ def rows_of(
         parts = [_interpret(sheet, table, value, where) for sheet in sheets]
         if not any(part.select("1", "LIMIT 1") for part in parts):
             needed = "a trace" if table.time is None else "a unit and a time"
-            wanted = (
-                f", and the wanted {' and '.join(condition.field for condition in where)}" if where and value else ""
-            )
+            fields = " and ".join(condition.field for condition in where)
+            wanted = f", and the wanted {fields}" if where and value else ""
             raise UnreadableTable(f"no row of {table.path} has {needed}{wanted}")
 
         # A date counts as the end of its day, so that a refund follows an exposure of the same day.
