@@ -67,7 +67,7 @@ def test_facts_give_the_same_readout_as_open_events(tmp_path, seed):
 def test_the_threads_of_a_large_test_give_the_same_readout(tmp_path, monkeypatch):
     play = played(tmp_path, 0)
     expected = play.read()
-    monkeypatch.setattr("unit_metrics.population.threads._LARGE", 0)
+    monkeypatch.setattr("unit_metrics.population.threads._MIN_ROWS_FOR_THREADS", 0)
     result = play.read()
     assert figures(result) == nearly(figures(expected))
     assert to_builtins(result.timeline) == nearly(to_builtins(expected.timeline))
